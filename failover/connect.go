@@ -12,6 +12,12 @@ import (
 // connect opens a connection to a node. The replication argument is sent as the startup parameter
 // "replication"; the value "database" needs no extra entry in pg_hba.conf.
 func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx.Conn, error) {
+	// the health check reads default_transaction_read_only to find out whether the server is fenced
+	return r.connectWithReadOnly(ctx, address, replication, servers.Inherit)
+}
+
+// connectWithReadOnly is like connect, with the given value of default_transaction_read_only.
+func (r *Runner) connectWithReadOnly(ctx context.Context, address, replication, readOnly string) (*pgx.Conn, error) {
 	name, host, port, err := servers.SplitAddress(address)
 	if err != nil {
 		return nil, err
@@ -29,8 +35,7 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	c.User, c.Password, c.Database = login.User, login.Password, r.o.Database
 	dial := r.conns.newTrackingDialer(address)
 	c.DialFunc, c.AfterNetConnect = login.TLS.Dialer(name, dial), servers.ForbidRemoteCleartext
-	// the health check reads default_transaction_read_only to find out whether the server is fenced
-	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "default_transaction_read_only": servers.Inherit}
+	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "default_transaction_read_only": readOnly}
 	if replication != "" {
 		c.RuntimeParams["replication"] = replication
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // maxCheckpointWait is how long a switchover waits for the servers' checkpointers. It is less than the time for
@@ -37,7 +38,7 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 	if target := trial.switchoverTarget(); target != nil {
 		wish.To = target.Address
 		names := trial.syncStandbyNamesForNewLeader(target)
-		if err := errors.Join(r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, names != target.Names)); err != nil {
+		if err := errors.Join(r.checkReadOnlyLogin(ctx, leader), r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, names != target.Names)); err != nil {
 			return err
 		}
 		if in.Sync && names != "" {
@@ -75,6 +76,19 @@ func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node, needsNames b
 		return fmt.Errorf("%s cannot change its settings: %w", n.Address, err)
 	}
 	return nil
+}
+
+// checkReadOnlyLogin fails if the coordinator could not log in after it has made the leader read-only.
+func (r *Runner) checkReadOnlyLogin(ctx context.Context, leader *Node) error {
+	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
+	defer cancel()
+	conn, err := r.connectWithReadOnly(ctx, leader.Address, "", "on")
+	if err == nil {
+		pgops.CloseConn(conn)
+	} else if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == sqlstate.ReadOnlyTransaction {
+		return fmt.Errorf("a login trigger writes on %s: set event_triggers = off for the roles of the proxies and agents", leader.Address)
+	}
+	return nil // checkAppliesSettings judges other errors
 }
 
 // rewriteSetting shows that ALTER SYSTEM works for a parameter, without changing its value.

@@ -236,6 +236,12 @@ func (s *serverCheck) failoverPrivileges(login backend.Login) []privilege {
 		slots.test = "COALESCE(current_setting('synchronized_standby_slots', true), '') = '' OR " + slots.test
 		all = append(all, slots, privilege{"NOT " + servers.AlterSystemIsOff, "-- on every server, set allow_alter_system = on in postgresql.conf, and reload", isSync})
 	}
+	if s.facts.version >= 170000 {
+		all = append(all, privilege{
+			"NOT current_setting('event_triggers')::bool OR NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtevent = 'login' AND evtenabled <> 'D')",
+			"ALTER ROLE " + role + " SET event_triggers = off; -- if the login trigger writes; also for the roles of monitor.user and the agents", false,
+		})
+	}
 	if f.Record {
 		all = append(all, privilege{
 			"has_database_privilege(current_database(), 'CREATE') OR EXISTS (SELECT FROM pg_tables WHERE (schemaname, tablename) = ('lsnproxy', 'failover_log'))",
