@@ -61,7 +61,7 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 	// A server with a hung disk or an error in its configuration accepts connections, but never applies
 	// ALTER SYSTEM. Retrying at once would keep the coordinator from all other steps.
 	if err != nil && (!isTimeout(err) || (s.Do == ReadOnly || s.Do == RepointNode || s.Do == StopReceiver) && in.Decree.Leader != "") {
-		p.recordFailedAction(s.Do, firstLine(err))
+		p.recordFailedAction(s.Do, describeFailedAction(err))
 	}
 	// The server's processes reload settings one after another, so the backend that serves the
 	// health checks may still have the old value. Check repeatedly.
@@ -79,6 +79,16 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 			return nil
 		}
 	}
+}
+
+// loginFailure begins the text in Node.Refused for an action that was not even tried.
+const loginFailure = "could not log in: "
+
+func describeFailedAction(err error) string {
+	if errors.As(err, new(*pgconn.ConnectError)) {
+		return loginFailure + firstLine(err)
+	}
+	return firstLine(err)
 }
 
 // tookEffect reports whether the state of n shows the effect of the step.

@@ -121,6 +121,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return ""
 	case in.isLeaderUnlisted():
 		return in.adviseOnUnlistedLeader()
+	case in.nodeAt(s.Node) != nil && strings.HasPrefix(in.nodeAt(s.Node).Refused[PrepareLeader], loginFailure):
+		return "let the role in failover.user log in on " + s.Node
 	case in.isOldLeaderDisputed():
 		return fmt.Sprintf("if %s was restored by mistake, stop it and run lsnproxy server dead %[1]s; "+
 			"if on purpose, %s; if another server has written to the WAL archive instead, run lsnproxy server dead for every follower", c.Old, seeRestoreRecipe)

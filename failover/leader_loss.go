@@ -159,8 +159,10 @@ func (in *Input) isOldLeaderBack() bool {
 func (in *Input) restoreOldLeader(why string) Step {
 	c := *in.Decree.Change
 	c.Trigger, c.Phase, c.Target, c.Position, c.Lost, c.Promoted = Returned, Repoint, c.Old, c.End, 0, in.Wall
-	if old := in.nodeAt(c.Old); old != nil && old.Fenced && old.Refused[PrepareLeader] == "" {
-		return Step{Do: PrepareLeader, Phase: Publish, Node: c.Old, To: old.Names, Why: why}
+	if old := in.nodeAt(c.Old); old != nil {
+		if s, ok := planPrepareLeader(old, old.Names, Publish, why); ok {
+			return s
+		}
 	}
 	return in.newLeaderRecordStep(Publish, c.Old, c.Timeline, &c, "%s", why)
 }

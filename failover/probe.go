@@ -20,6 +20,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -94,9 +95,12 @@ type refusal struct {
 
 // failedActionRetryDelay returns how long a refused action is not retried. Nonessential actions wait longer,
 // because every failed attempt is logged.
-func failedActionRetryDelay(action Do) time.Duration {
-	if action == CreateMarkerSlot || action == SetStandbySlots {
+func failedActionRetryDelay(action Do, why string) time.Duration {
+	switch {
+	case action == CreateMarkerSlot || action == SetStandbySlots:
 		return time.Hour
+	case action == PrepareLeader && strings.HasPrefix(why, loginFailure): // all writes wait for it
+		return time.Second
 	}
 	return 10 * time.Second
 }
@@ -119,7 +123,7 @@ func (p *probe) snapshot() Node {
 	n.Patroni = p.patroniURL != "" || p.patroni.Load()
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()
-	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > failedActionRetryDelay(do) })
+	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > failedActionRetryDelay(do, why.why) })
 	for do, why := range p.mu.refused {
 		n.Refused[do] = why.why
 	}
@@ -252,6 +256,11 @@ func isServerAlive(err error) bool {
 	return !isDiskFull(err) && !strings.HasPrefix(refused.Code, "57P")
 }
 
+func isLockTimeout(err error) bool {
+	refused, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && refused.Code == sqlstate.LockNotAvailable
+}
+
 func isDiskFull(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	// Older servers have no SQLSTATE for the first message. With dynamic_shared_memory_type = mmap, the second has a wrong one.
@@ -291,12 +300,20 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 		return 0, err
 	}
 	p.checkpoint = lsn.LSN(checkpoint)
+	// The checks read pg_authid and pg_database. A wait for their locks must not look like a failure.
+	if _, err := conn.Exec(dialing, fmt.Sprintf("SET lock_timeout = %d", (p.r.o.Timeout/3).Milliseconds())); err != nil {
+		return 0, err
+	}
 	for opened := time.Now(); !isReplicationConnExpired(conn, opened) && (checks < 2 || !p.reconnect.Swap(false) && !p.lagMonitorSeesOtherServer()); checks++ {
-		if err := p.runHealthCheck(ctx, conn); err != nil {
+		switch err := p.runHealthCheck(ctx, conn); {
+		case isLockTimeout(err):
+			p.recordFailure(err) // the connection stays, because a login would wait for that lock in silence
+		case err != nil:
 			return checks, err
+		default:
+			p.updateTimelineHistory(ctx)
+			p.r.wakeMainLoop()
 		}
-		p.updateTimelineHistory(ctx)
-		p.r.wakeMainLoop()
 		if !p.sleepUntilNextCheck(ctx) {
 			return checks, ctx.Err()
 		}

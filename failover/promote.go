@@ -69,12 +69,25 @@ func (in *Input) hasReplayStopped(n *Node) bool {
 	return in.Now.Since(max(n.Calm, n.Still)) >= in.Timeout/4
 }
 
+// planPrepareLeader returns a Step while n is read-only or lacks the given synchronous_standby_names, unless it has
+// refused the settings themselves. Once it is the leader, they count as an operator's, and nothing resets them.
+func planPrepareLeader(n *Node, names string, phase Phase, why string) (Step, bool) {
+	switch refusal := n.Refused[PrepareLeader]; {
+	case !n.Fenced && names == n.Names:
+	case refusal == "":
+		return Step{Do: PrepareLeader, Phase: phase, Node: n.Address, To: names, Why: why}, true
+	case strings.HasPrefix(refusal, loginFailure):
+		return Step{Phase: phase, Node: n.Address, Blocked: true, Why: n.Address + " cannot be prepared for writes: " + refusal}, true
+	}
+	return Step{}, false
+}
+
 // publishLeader prepares the promoted node for writes and then records it as the leader.
 func (in *Input) publishLeader(n *Node) Step {
 	c := *in.Decree.Change
 	names := in.syncStandbyNamesForNewLeader(n)
-	if n.Refused[PrepareLeader] == "" && (n.Fenced || names != n.Names) {
-		return Step{Do: PrepareLeader, Phase: Promotion, Node: n.Address, To: names, Why: "preparing the new leader for writes"}
+	if s, ok := planPrepareLeader(n, names, Promotion, "preparing the new leader for writes"); ok {
+		return s
 	}
 	if in.Sync && names != n.Names {
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: "durability is sync, and synchronous_standby_names cannot be set: " + n.Refused[PrepareLeader]}

@@ -28,8 +28,8 @@ type Distance struct {
 }
 
 // replicasQuery lists the leader's replicas. It omits the proxies' own WAL streams, which report no
-// replay LSN.
-const replicasQuery = `SELECT application_name, COALESCE(host(client_addr), ''),
+// replay LSN. The lock timeout keeps a locked pg_authid from stopping the health checks.
+const replicasQuery = `SET LOCAL lock_timeout = '10ms'; SELECT application_name, COALESCE(host(client_addr), ''),
  pg_wal_lsn_diff(pg_current_wal_lsn(), write_lsn), extract(epoch FROM write_lag),
  pg_wal_lsn_diff(pg_current_wal_lsn(), flush_lsn), extract(epoch FROM flush_lag),
  pg_wal_lsn_diff(pg_current_wal_lsn(), replay_lsn), extract(epoch FROM replay_lag)
