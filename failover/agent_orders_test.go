@@ -1,0 +1,39 @@
+package failover
+
+import (
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
+	type request = agentproto.Request
+	for name, c := range map[string]struct {
+		prepare func(*Input, *request)
+		want    lsn.LSN
+	}{
+		"locked":                     {func(*Input, *request) {}, 1000},
+		"a follower has more":        {func(in *Input, _ *request) { in.Nodes[1].Received = 2000 }, 2000},
+		"not locked":                 {prepare: func(_ *Input, r *request) { r.LoginsLocked = false }},
+		"an earlier timeline":        {prepare: func(_ *Input, r *request) { r.Resume = 1 }},
+		"locked in another database": {prepare: func(in *Input, _ *request) { in.Nodes[0].Failed = "" }},
+		"another server has led":     {prepare: func(in *Input, _ *request) { in.Decree.Change.Old = "n2:5432" }},
+		"its WAL is unknown":         {prepare: func(in *Input, _ *request) { in.Decree.Change.End, in.Nodes[1].Received = 0, 500 }},
+		"it is the target":           {prepare: func(in *Input, _ *request) { in.Decree.Change.Phase, in.Decree.Change.Target = Promotion, "n1:5432" }},
+		"another is the target":      {prepare: func(in *Input, _ *request) { in.Decree.Change.Phase, in.Decree.Change.Target = Promotion, "n2:5432" }},
+		"a promotion by hand":        {prepare: func(in *Input, _ *request) { in.Nodes[1].Follower, in.Nodes[1].Timeline = false, 3 }},
+		"an adoption":                {prepare: func(in *Input, _ *request) { in.Decree.Change.Adopt = "n2:5432" }},
+		"restored":                   {prepare: func(in *Input, _ *request) { in.Decree.Change.Restored = restoreSeen }},
+		"dead":                       {prepare: func(in *Input, _ *request) { in.Nodes[0].Dead = true }},
+		"no leader change":           {prepare: func(in *Input, _ *request) { in.Decree.Change = nil }},
+	} {
+		in, r := newAgentInput(), request{Resume: 2, LoginsLocked: true}
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.End, in.Nodes[0].Failed = 1000, "timeout"
+		c.prepare(in, &r)
+		if got := in.buildAgentResponse(&in.Nodes[0], r, 0).Resume; got != c.want {
+			t.Errorf("%s: it may resume with the WAL up to %v, want %v", name, got, c.want)
+		}
+	}
+}

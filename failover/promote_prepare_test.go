@@ -1,0 +1,24 @@
+package failover
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+)
+
+func TestReadOnlyServerIsNotPublishedAfterAFailedLogin(t *testing.T) {
+	_, noLogin := pgx.Connect(t.Context(), "host="+t.TempDir())
+	for cause, waits := range map[error]bool{noLogin: true, errors.New("permission denied"): false} {
+		in := newAgentInput()
+		in.setChange(Switchover, Fence, "")
+		n := &in.Nodes[0]
+		n.Fenced, n.Refused = true, map[Do]string{PrepareLeader: describeFailedAction(cause)}
+		for _, s := range []Step{in.restoreOldLeader("aborted"), in.publishLeader(n)} {
+			if (s.Do != Decide) != waits || strings.Contains(in.adviseOnBlockedStep(s), "log in on n1") != waits {
+				t.Errorf("after %v: %+v", cause, s)
+			}
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package agent
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/failover"
+)
+
+// openSession runs statements on a connection to the first node, which stays open.
+func (s *site) openSession(sql string) *pgx.Conn {
+	s.t.Helper()
+	conn, err := s.connectDirectly(s.t.Context(), 0)
+	must(s.t, err)
+	s.t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	_, err = conn.Exec(s.t.Context(), sql)
+	must(s.t, err)
+	return conn
+}
+
+func TestLeaderOutlastsALockedCatalogAndACrashDuringIt(t *testing.T) {
+	const timeout = 2 * testTimeout
+	s := startSiteWithTimeout(t, failover.Promote, timeout)
+	a := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	s.openSession("BEGIN; LOCK pg_authid; SELECT pg_switch_wal()")
+	eventually(t, "the follower has the lock", func() bool {
+		return !s.succeeds(1, "SELECT") && hasLockedLogin(readServerState(s.nodes[1].DataDir()).pid)
+	})
+	time.Sleep(2 * timeout)
+	if s.election.State().Decree.Leader != s.nodes[0].Addr() {
+		t.Fatal("a failover has begun")
+	}
+
+	a.stop()
+	must(t, s.nodes[0].Kill())
+	eventually(t, "a failover begins", func() bool { return s.election.State().Decree.Leader == "" })
+	s.startAgent(0, 0)
+	eventually(t, "a leader is recorded", func() bool { return s.election.State().Decree.Leader != "" })
+	eventually(t, "it accepts a write", func() bool { return s.succeeds(0, write) || s.succeeds(1, write) })
+}
+
+func TestSwitchoverIsRefusedIfALoginTriggerWrites(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	conn := s.openSession(write)
+	if conn.PgConn().ParameterStatus("server_version") < "17" {
+		t.Skip("login triggers came with PostgreSQL 17")
+	}
+	s.openSession(`CREATE FUNCTION at_login() RETURNS event_trigger LANGUAGE plpgsql AS
+ 'BEGIN IF NOT pg_is_in_recovery() THEN INSERT INTO public.t VALUES (1); END IF; END';
+ CREATE EVENT TRIGGER at_login ON login EXECUTE FUNCTION at_login()`)
+	eventually(t, "the follower streams", func() bool { return s.runner.Status().Nodes[1].Streaming })
+	if err := s.runner.Switchover(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "a login trigger writes") {
+		t.Fatalf("got %v", err)
+	}
+	s.openSession("ALTER ROLE postgres SET event_triggers = off")
+	must(t, s.runner.Switchover(t.Context(), ""))
+}
