@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/failover"
 )
@@ -42,6 +43,17 @@ func TestLeaderOutlastsALockedCatalogAndACrashDuringIt(t *testing.T) {
 	s.startAgent(0, 0)
 	eventually(t, "a leader is recorded", func() bool { return s.election.State().Decree.Leader != "" })
 	eventually(t, "it accepts a write", func() bool { return s.succeeds(0, write) || s.succeeds(1, write) })
+}
+
+func TestLockedLoginsExplainNoOtherRefusal(t *testing.T) {
+	for err, want := range map[error]bool{
+		context.DeadlineExceeded: true, &pgconn.PgError{Code: "53300"}: true,
+		&pgconn.PgError{Code: "28000"}: false, mismatchError{context.Canceled}: false,
+	} {
+		if got := mayComeFromLockedLogins(err); got != want {
+			t.Errorf("%v: %t", err, got)
+		}
+	}
 }
 
 func TestSwitchoverIsRefusedIfALoginTriggerWrites(t *testing.T) {

@@ -155,7 +155,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet
 		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
 		defer cancel()
-		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) && !(isTimeout(err) && hasLockedLogin(s.server.pid)) {
+		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) && !(mayComeFromLockedLogins(err) && hasLockedLogin(s.server.pid)) {
 			return fmt.Errorf("another server may be running at %s: %w", r.Node, err)
 		}
 	}

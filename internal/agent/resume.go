@@ -9,6 +9,10 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // resumeLeader starts the server as the leader of its timeline again, under the lease that came with
@@ -82,4 +86,10 @@ func hasLockedLogin(postmaster int) bool {
 		title, _ := os.ReadFile("/proc/" + child + "/cmdline") // empty if the process has exited
 		return lockedLoginTitle.Match(title)
 	})
+}
+
+// mayComeFromLockedLogins reports whether a login may have waited for a lock, or found all connections taken by others that do.
+func mayComeFromLockedLogins(err error) bool {
+	refusal, refused := errors.AsType[*pgconn.PgError](err)
+	return isTimeout(err) || refused && refusal.Code == sqlstate.TooManyConnections
 }
