@@ -239,8 +239,11 @@ func terminateOutdatedSlotSync(ctx context.Context, conn *pgx.Conn) error {
 	if conn.PgConn().ParameterStatus("is_superuser") != "on" {
 		return nil
 	}
-	_, err := conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+	_, err := conn.Exec(ctx, `SET LOCAL lock_timeout = '100ms'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity
  WHERE backend_type = 'slotsync worker' AND backend_start < pg_conf_load_time()`)
+	if isLockTimeout(err) {
+		return nil // a failed leader's lock on a catalog ends only with the failover
+	}
 	return err
 }
 
