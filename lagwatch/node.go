@@ -168,7 +168,10 @@ func isUnresponsive(err error) bool {
 func (n *nodeMonitor) connectAndSample(ctx context.Context) (lived time.Duration, err error) {
 	var l *monitorConn
 	n.task.Offload(func() {
-		l, err = dialWithReplicationFallback(ctx, n.address, n.w.currentOptions(), map[string]string{"application_name": monitorName})
+		o := n.w.currentOptions()
+		l, err = dialWithReplicationFallback(ctx, n.address, o, map[string]string{
+			"application_name": monitorName, "lock_timeout": servers.HealthCheckLockTimeout(o.Timeout),
+		})
 	})
 	if err != nil {
 		return 0, err
@@ -241,7 +244,15 @@ func (n *nodeMonitor) connectAndSample(ctx context.Context) (lived time.Duration
 // takeSample updates s with a new sample, and counts the other proxies if a count is due.
 func (n *nodeMonitor) takeSample(l *monitorConn, s *sample) error {
 	peers := n.newProxyListIfCountDue()
-	if err := l.runHealthCheck(s, peers); err != nil {
+	err := l.runHealthCheck(s, peers)
+	// The leader's clients may not need the locked catalog. A new connection would wait for it in silence.
+	for s.leader && servers.IsLockTimeout(err) && n.isRunning() {
+		if peers != nil {
+			peers.err = err
+		}
+		err = l.runHealthCheck(s, nil)
+	}
+	if err != nil {
 		return err
 	}
 	n.samples.Add(1)

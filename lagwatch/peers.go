@@ -47,6 +47,9 @@ const (
 	// peerCountRetryDelay is the time to wait after peersQuery has failed. It is long because the
 	// server logs an error each time.
 	peerCountRetryDelay = time.Minute
+	// lockedPeerCountTimeouts is how many times Options.Timeout to wait after peersQuery has met a
+	// locked catalog. Each attempt delays the reads that wait for a sample.
+	lockedPeerCountTimeouts = 3
 	// maxLeaseInterval is the longest Options.Interval with which a proxy samples often enough to
 	// keep assuming that it is the only one (see topology.Lease).
 	maxLeaseInterval = 400 * time.Millisecond
@@ -112,6 +115,10 @@ func (n *nodeMonitor) countProxies(list *proxyConnList, now topology.Instant) pe
 	// either.
 	if list.err == nil && list.self == "" {
 		list.err = errors.New("the server does not list the monitor connection under its application_name")
+	}
+	if servers.IsLockTimeout(list.err) {
+		n.peerCounter.due = now + topology.Instant(lockedPeerCountTimeouts*o.Timeout)
+		return peerCount{}
 	}
 	if list.err != nil && list.unprivileged {
 		n.peerCounter.needsPrivileges = true // the next health check retries with full privileges

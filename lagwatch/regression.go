@@ -53,7 +53,7 @@ func (b *viewBuilder) isRegressedLeader(r *nodeRecord) bool {
 // queryCheckpoint returns 0 if the server refuses the query, as a managed service may.
 func (l *monitorConn) queryCheckpoint() (lsn.LSN, error) {
 	row, err := l.queryRow(servers.CheckpointQuery)
-	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
+	if _, refused := errors.AsType[*pgconn.PgError](err); refused && !servers.IsLockTimeout(err) {
 		return 0, nil
 	}
 	if err != nil || len(row) != 1 {
