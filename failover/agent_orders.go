@@ -41,7 +41,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		// The promotion waits for the target's agent, so a switchover tells it during the shutdown.
 		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(shuttingDown && in.isServerAt(n, c.Want))
 		if in.mayResumeDuringFailover(n, request) {
-			response.Resume = in.oldLeaderEndLSN()
+			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline))
 		}
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" {
@@ -49,6 +49,9 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		}
 	default:
 		response.OtherLeader, response.Rejoin, response.Recording = d.Leader, in.explainAgentRejoin(n), c != nil
+		if request.StuckOnLock && in.isLeftOnOldTimeline(n) {
+			response.Rejoin = "the server keeps a former leader's lock on a catalog, so it cannot be repointed"
+		}
 		response.Following = n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !in.needsRejoin(n)
 		response.Losses, response.WasAhead = in.listLossesForAgent(), n.WasAhead
 	}
@@ -60,7 +63,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bool {
 	c := in.Decree.Change
 	switch {
-	case !request.LoginsLocked || n.isReachable() || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
+	case !request.StuckOnLock || n.isReachable() || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
 		return false
 	case c.Phase != Fence || c.End == 0 || c.Adopt != "" || in.findPromotedRival() != nil: // without End, its WAL cannot be checked
 		return false
@@ -68,15 +71,17 @@ func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bo
 	return in.explainAgentFence(n, c.Timeline, in.Now) == ""
 }
 
+// isLeftOnOldTimeline reports whether a follower has not answered since it last followed an earlier leader.
+func (in *Input) isLeftOnOldTimeline(n *Node) bool {
+	return !n.isReachable() && !n.Held && !n.Delayed && n.Timeline < in.Decree.Timeline &&
+		in.Now.Since(max(n.Seen, in.Since)) >= 2*in.Timeout && in.isLeaderCheckedForRejoin()
+}
+
 // findRequiredWAL returns how much WAL the recorded leader must still have in order to start as the
 // leader again. With less, it would write other WAL at LSNs that its followers or clients know. The
 // result is 0 if that amount is unknown.
 func (in *Input) findRequiredWAL(leader *Node) (end lsn.LSN) {
-	trial := *in
-	trial.Decree.Change = in.newLeaderChange(Failover, "")
-	if end = trial.Decree.Change.End; leader.Timeline == in.Decree.Timeline {
-		end = max(end, leader.Wrote)
-	}
+	end = max(in.newLeaderChange(Failover, "").End, leader.wroteOn(in.Decree.Timeline))
 	watched := end != 0
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -89,6 +94,14 @@ func (in *Input) findRequiredWAL(leader *Node) (end lsn.LSN) {
 		}
 	}
 	return end
+}
+
+// wroteOn returns the highest LSN that this proxy has seen n write on the timeline, or 0.
+func (n *Node) wroteOn(timeline uint32) lsn.LSN {
+	if n.Timeline != timeline {
+		return 0
+	}
+	return n.Wrote
 }
 
 // recordedLoss is the part of a history entry that says which WAL the leader change gave up.

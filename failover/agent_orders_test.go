@@ -15,7 +15,8 @@ func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
 	}{
 		"locked":                     {func(*Input, *request) {}, 1000},
 		"a follower has more":        {func(in *Input, _ *request) { in.Nodes[1].Received = 2000 }, 2000},
-		"not locked":                 {prepare: func(_ *Input, r *request) { r.LoginsLocked = false }},
+		"it has written more since":  {func(in *Input, _ *request) { in.Nodes[0].Wrote = 3000 }, 3000},
+		"not locked":                 {prepare: func(_ *Input, r *request) { r.StuckOnLock = false }},
 		"an earlier timeline":        {prepare: func(_ *Input, r *request) { r.Resume = 1 }},
 		"locked in another database": {prepare: func(in *Input, _ *request) { in.Nodes[0].Failed = "" }},
 		"another server has led":     {prepare: func(in *Input, _ *request) { in.Decree.Change.Old = "n2:5432" }},
@@ -28,7 +29,7 @@ func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
 		"dead":                       {prepare: func(in *Input, _ *request) { in.Nodes[0].Dead = true }},
 		"no leader change":           {prepare: func(in *Input, _ *request) { in.Decree.Change = nil }},
 	} {
-		in, r := newAgentInput(), request{Resume: 2, LoginsLocked: true}
+		in, r := newAgentInput(), request{Resume: 2, StuckOnLock: true}
 		in.setChange(Failover, Fence, "")
 		in.Decree.Change.End, in.Nodes[0].Failed = 1000, "timeout"
 		c.prepare(in, &r)

@@ -182,7 +182,7 @@ func (m *CommitMonitor) checkWhileLeader(ctx context.Context, address string, ti
 	}
 	m.mu.Unlock()
 	limited, cancel := context.WithTimeout(ctx, timeout)
-	conn, err := m.dialer.connect(limited, address, "")
+	conn, err := m.dialer.connect(limited, address, nil)
 	defer cancel()
 	if err != nil {
 		return

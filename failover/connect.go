@@ -9,15 +9,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 )
 
-// connect opens a connection to a node. The replication argument is sent as the startup parameter
-// "replication"; the value "database" needs no extra entry in pg_hba.conf.
-func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx.Conn, error) {
-	// the health check reads default_transaction_read_only to find out whether the server is fenced
-	return r.connectWithReadOnly(ctx, address, replication, servers.Inherit)
-}
+// parameters are startup parameters. An empty value counts as absent.
+type parameters map[string]string
 
-// connectWithReadOnly is like connect, with the given value of default_transaction_read_only.
-func (r *Runner) connectWithReadOnly(ctx context.Context, address, replication, readOnly string) (*pgx.Conn, error) {
+// connect opens a connection to a node, with additional startup parameters.
+func (r *Runner) connect(ctx context.Context, address string, extra parameters) (*pgx.Conn, error) {
 	name, host, port, err := servers.SplitAddress(address)
 	if err != nil {
 		return nil, err
@@ -35,9 +31,12 @@ func (r *Runner) connectWithReadOnly(ctx context.Context, address, replication, 
 	c.User, c.Password, c.Database = login.User, login.Password, r.o.Database
 	dial := r.conns.newTrackingDialer(address)
 	c.DialFunc, c.AfterNetConnect = login.TLS.Dialer(name, dial), servers.ForbidRemoteCleartext
-	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "default_transaction_read_only": readOnly}
-	if replication != "" {
-		c.RuntimeParams["replication"] = replication
+	// The health check reads default_transaction_read_only to find out whether the server is fenced.
+	c.RuntimeParams = parameters{"application_name": "lsnproxy-failover", "default_transaction_read_only": servers.Inherit}
+	for key, value := range extra {
+		if value != "" {
+			c.RuntimeParams[key] = value
+		}
 	}
 	conn, err := connectWithFallback(ctx, c)
 	if err == nil || !login.TLS.Optional(name, err) {

@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -15,6 +17,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -81,12 +84,16 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 	}
 }
 
-// loginFailure begins the text in Node.Refused for an action that was not even tried.
-const loginFailure = "could not log in: "
+// connectionFailure begins the text in Node.Refused for an action that the server has not refused itself.
+const connectionFailure = "the connection failed: "
+
+func isConnectionFailure(refusal string) bool { return strings.HasPrefix(refusal, connectionFailure) }
 
 func describeFailedAction(err error) string {
-	if errors.As(err, new(*pgconn.ConnectError)) {
-		return loginFailure + firstLine(err)
+	refused, ok := errors.AsType[*pgconn.PgError](err)
+	lost := ok && refused.SeverityUnlocalized == "FATAL" || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, new(*net.OpError))
+	if lost || errors.As(err, new(*pgconn.ConnectError)) {
+		return connectionFailure + firstLine(err)
 	}
 	return firstLine(err)
 }
@@ -149,9 +156,7 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 	return r.withVerifiedConn(ctx, s.Node, in.nodeAt(s.Node).serverStartTime(), func(conn *pgx.Conn) error {
 		switch s.Do {
 		case StopReceiver:
-			return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) {
-				return c.WithHost(pgops.UnreachableHostForEpoch(in.Decree.Epoch), ""), nil
-			})
+			return detachFollower(ctx, conn, in.Decree.Epoch)
 		case RepointNode:
 			if err := r.ensureSlotOnLeader(ctx, conn, s.To); err != nil {
 				return err
@@ -210,6 +215,19 @@ func (r *Runner) withVerifiedConn(ctx context.Context, address string, wantStart
 	return f(conn)
 }
 
+// detachedCondition is true if primary_conninfo contains the parameter.
+const detachedCondition = "strpos(current_setting('primary_conninfo'), $1) > 0"
+
+// detachFollower stops a follower's WAL receiver, after which it can be chosen. The choice is final, so this first runs
+// the promotion's condition: the follower may keep a failed leader's lock on a catalog that only new connections need.
+func detachFollower(ctx context.Context, conn *pgx.Conn, epoch uint64) error {
+	host := pgops.UnreachableHostForEpoch(epoch)
+	if _, err := conn.Exec(ctx, "SELECT WHERE "+detachedCondition, host); err != nil {
+		return err
+	}
+	return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) { return c.WithHost(host, ""), nil })
+}
+
 // editPrimaryConninfo applies the change function to a follower's primary_conninfo, and stores the
 // result if it differs.
 func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(pgops.Conninfo) (pgops.Conninfo, error)) error {
@@ -241,7 +259,7 @@ func terminateOutdatedSlotSync(ctx context.Context, conn *pgx.Conn) error {
 	}
 	_, err := conn.Exec(ctx, `SET LOCAL lock_timeout = '100ms'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity
  WHERE backend_type = 'slotsync worker' AND backend_start < pg_conf_load_time()`)
-	if isLockTimeout(err) {
+	if servers.IsLockTimeout(err) {
 		return nil // a failed leader's lock on a catalog ends only with the failover
 	}
 	return err
@@ -352,7 +370,7 @@ func resumeReplay(ctx context.Context, conn *pgx.Conn) error {
 // the replay LSN is unchanged since the last health check; following another leader would have
 // advanced it. Otherwise nothing happens, and the next check shows why.
 func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
-	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+pgops.UnreachableHostForEpoch(epoch)+"'"
+	statement, arg := "SELECT pg_promote(false) WHERE "+detachedCondition, "host='"+pgops.UnreachableHostForEpoch(epoch)+"'"
 	if n.Refused[StopReceiver] != "" {
 		statement, arg = "SELECT pg_promote(false) WHERE pg_last_wal_replay_lsn() = $1::text::pg_lsn", n.Replayed.String()
 	}

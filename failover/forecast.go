@@ -121,7 +121,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return ""
 	case in.isLeaderUnlisted():
 		return in.adviseOnUnlistedLeader()
-	case in.nodeAt(s.Node) != nil && strings.HasPrefix(in.nodeAt(s.Node).Refused[PrepareLeader], loginFailure):
+	case in.nodeAt(s.Node) != nil && isConnectionFailure(in.nodeAt(s.Node).Refused[PrepareLeader]):
 		return "let the role in failover.user log in on " + s.Node
 	case in.isOldLeaderDisputed():
 		return fmt.Sprintf("if %s was restored by mistake, stop it and run lsnproxy server dead %[1]s; "+

@@ -24,7 +24,8 @@ var (
 // connectVerifyingStartTime connects to address, and returns errOtherServer unless the server has
 // the expected start time. An expected start time of 0 accepts any server.
 func (r *Runner) connectVerifyingStartTime(ctx context.Context, address, replication string, wantStartTime int64) (*pgx.Conn, error) {
-	conn, err := r.connect(ctx, address, replication)
+	// A login trigger that writes must not wait for a standby which this connection is about to attach.
+	conn, err := r.connect(ctx, address, parameters{"replication": replication, "synchronous_commit": "local"})
 	if err != nil || wantStartTime == 0 {
 		return conn, err
 	}

@@ -20,7 +20,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -99,7 +98,7 @@ func failedActionRetryDelay(action Do, why string) time.Duration {
 	switch {
 	case action == CreateMarkerSlot || action == SetStandbySlots:
 		return time.Hour
-	case action == PrepareLeader && strings.HasPrefix(why, loginFailure): // all writes wait for it
+	case action == PrepareLeader && isConnectionFailure(why): // all writes wait for it
 		return time.Second
 	}
 	return 10 * time.Second
@@ -256,11 +255,6 @@ func isServerAlive(err error) bool {
 	return !isDiskFull(err) && !strings.HasPrefix(refused.Code, "57P")
 }
 
-func isLockTimeout(err error) bool {
-	refused, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && refused.Code == sqlstate.LockNotAvailable
-}
-
 func isDiskFull(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	// Older servers have no SQLSTATE for the first message. With dynamic_shared_memory_type = mmap, the second has a wrong one.
@@ -285,28 +279,24 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 	}
 	dialing, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
-	conn, err := p.r.connect(dialing, p.address, "")
+	conn, err := p.r.connect(dialing, p.address, parameters{"lock_timeout": servers.HealthCheckLockTimeout(p.r.o.Timeout)})
 	if err != nil {
 		return 0, err
 	}
 	defer pgops.CloseConn(conn)
 	p.patroni.Store(p.r.o.Mode == Observe && isStartedByPatroni(dialing, conn))
 	p.replay = servers.ReplayTimeline{} // the address may lead to a different server now
-	if p.initialized, err = queryInitializationTime(dialing, conn); conn.IsClosed() {
+	if p.initialized, err = queryInitializationTime(dialing, conn); conn.IsClosed() || servers.IsLockTimeout(err) {
 		return 0, err
 	}
 	var checkpoint int64 // stays 0 if the server refuses the query
-	if err := conn.QueryRow(dialing, servers.CheckpointQuery).Scan(&checkpoint); conn.IsClosed() {
+	if err := conn.QueryRow(dialing, servers.CheckpointQuery).Scan(&checkpoint); conn.IsClosed() || servers.IsLockTimeout(err) {
 		return 0, err
 	}
 	p.checkpoint = lsn.LSN(checkpoint)
-	// The checks read pg_authid and pg_database. A wait for their locks must not look like a failure.
-	if _, err := conn.Exec(dialing, fmt.Sprintf("SET lock_timeout = %d", (p.r.o.Timeout/3).Milliseconds())); err != nil {
-		return 0, err
-	}
 	for opened := time.Now(); !isReplicationConnExpired(conn, opened) && (checks < 2 || !p.reconnect.Swap(false) && !p.lagMonitorSeesOtherServer()); checks++ {
 		switch err := p.runHealthCheck(ctx, conn); {
-		case isLockTimeout(err):
+		case servers.IsLockTimeout(err):
 			p.recordFailure(err) // the connection stays, because a login would wait for that lock in silence
 		case err != nil:
 			return checks, err

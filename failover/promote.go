@@ -76,7 +76,7 @@ func planPrepareLeader(n *Node, names string, phase Phase, why string) (Step, bo
 	case !n.Fenced && names == n.Names:
 	case refusal == "":
 		return Step{Do: PrepareLeader, Phase: phase, Node: n.Address, To: names, Why: why}, true
-	case strings.HasPrefix(refusal, loginFailure):
+	case isConnectionFailure(refusal):
 		return Step{Phase: phase, Node: n.Address, Blocked: true, Why: n.Address + " cannot be prepared for writes: " + refusal}, true
 	}
 	return Step{}, false

@@ -1,16 +1,20 @@
 package failover
 
 import (
-	"errors"
+	"io"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
-func TestReadOnlyServerIsNotPublishedAfterAFailedLogin(t *testing.T) {
+func TestReadOnlyServerIsNotPublishedAfterAFailedConnection(t *testing.T) {
 	_, noLogin := pgx.Connect(t.Context(), "host="+t.TempDir())
-	for cause, waits := range map[error]bool{noLogin: true, errors.New("permission denied"): false} {
+	for cause, waits := range map[error]bool{
+		noLogin: true, io.ErrUnexpectedEOF: true, &pgconn.PgError{SeverityUnlocalized: "FATAL", Code: "57P01"}: true,
+		&pgconn.PgError{SeverityUnlocalized: "ERROR", Code: "42501"}: false,
+	} {
 		in := newAgentInput()
 		in.setChange(Switchover, Fence, "")
 		n := &in.Nodes[0]

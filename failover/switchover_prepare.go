@@ -82,7 +82,7 @@ func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node, needsNames b
 func (r *Runner) checkReadOnlyLogin(ctx context.Context, leader *Node) error {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
 	defer cancel()
-	conn, err := r.connectWithReadOnly(ctx, leader.Address, "", "on")
+	conn, err := r.connect(ctx, leader.Address, parameters{"default_transaction_read_only": "on"})
 	if err == nil {
 		pgops.CloseConn(conn)
 	} else if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == sqlstate.ReadOnlyTransaction {
@@ -110,7 +110,7 @@ func rewriteSetting(ctx context.Context, conn *pgx.Conn, name string) error {
 // left to do.
 func (r *Runner) checkpointBeforeShutdown(ctx context.Context, leader *Node) {
 	err := r.withConn(ctx, leader.Address, func(conn *pgx.Conn) error {
-		return pgops.Checkpoint(ctx, conn, func() (*pgx.Conn, error) { return r.connect(ctx, leader.Address, "true") })
+		return pgops.Checkpoint(ctx, conn, func() (*pgx.Conn, error) { return r.connect(ctx, leader.Address, parameters{"replication": "true"}) })
 	})
 	if err != nil {
 		r.o.Log.Warn("failover: could not run a checkpoint before the switchover; the shutdown may be slow", "node", leader.Address, "error", err)

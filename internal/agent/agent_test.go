@@ -452,7 +452,7 @@ func TestParseAuxiliaryTitle(t *testing.T) {
 		"postgres: db1: startup shop 10.0.0.1(5000) idle": "", "postgres: startup shop [local] idle": "", "postgres: startup shop ::1(5000) idle": "",
 		"postgres: startup: checkpointer ": "", "postgres: autovacuum worker startup": "",
 	} {
-		if got := parseAuxiliaryTitle([]byte(title)); got != want {
+		if got := parseAuxiliaryTitle(title); got != want {
 			t.Errorf("%q: %q, want %q", title, got, want)
 		}
 	}

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,8 +31,13 @@ func TestLeaderOutlastsALockedCatalogAndACrashDuringIt(t *testing.T) {
 	s.awaitGuard(0)
 	s.openSession("BEGIN; LOCK pg_authid; SELECT pg_switch_wal()")
 	eventually(t, "the follower has the lock", func() bool {
-		return !s.succeeds(1, "SELECT") && hasLockedLogin(readServerState(s.nodes[1].DataDir()).pid)
+		return !s.succeeds(1, "SELECT") && slices.ContainsFunc(listChildren(readServerState(s.nodes[1].DataDir()).pid), func(pid int) bool {
+			return waitingClientTitle.MatchString(readProcessTitle(pid))
+		})
 	})
+	if isStuckOnLock(readServerState(s.nodes[1].DataDir()).pid) {
+		t.Error("a follower that streams counts as stuck")
+	}
 	time.Sleep(2 * timeout)
 	if s.election.State().Decree.Leader != s.nodes[0].Addr() {
 		t.Fatal("a failover has begun")

@@ -59,11 +59,12 @@ func (d directory) isServerProcess(pid int) bool {
 // isOrphan reports whether a server process has outlived its postmaster. postmaster.pid cannot show that,
 // because it has another number for a postmaster in its own PID namespace.
 func (d directory) isOrphan(pid int) bool {
-	if d.hasPostmaster(pid) {
-		return false
-	}
-	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if the process has exited
-	return strings.HasPrefix(string(title), "postgres: ")
+	return !d.hasPostmaster(pid) && strings.HasPrefix(readProcessTitle(pid), "postgres: ")
+}
+
+func readProcessTitle(pid int) string {
+	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if there is no such process
+	return string(title)
 }
 
 func (d directory) hasPostmaster(pid int) bool {

@@ -102,12 +102,13 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		r.epoch = s.order.Epoch
 		clear(r.attempts)
 	}
-	resume, locked := uint32(0), false
+	var resume uint32
 	if s.wantsToResume() {
-		resume, locked = s.guard.Timeline, hasLockedLogin(s.server.pid)
+		resume = s.guard.Timeline
 	}
-	if wasRival := s.guard.Rival; resume != s.resume || locked != s.loginsLocked || wasRival != s.wasRival {
-		r.update(func(s *state) bool { s.resume, s.loginsLocked, s.wasRival = resume, locked, wasRival; return true })
+	locked := (resume != 0 || s.order.OtherLeader != "" && !s.order.Following) && isStuckOnLock(s.server.pid)
+	if wasRival := s.guard.Rival; resume != s.resume || locked != s.stuckOnLock || wasRival != s.wasRival {
+		r.update(func(s *state) bool { s.resume, s.stuckOnLock, s.wasRival = resume, locked, wasRival; return true })
 	}
 }
 
@@ -155,7 +156,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet
 		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
 		defer cancel()
-		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) && !(mayComeFromLockedLogins(err) && hasLockedLogin(s.server.pid)) {
+		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) && !(mayComeFromLockedLogins(err) && isStuckOnLock(s.server.pid)) {
 			return fmt.Errorf("another server may be running at %s: %w", r.Node, err)
 		}
 	}

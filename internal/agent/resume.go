@@ -4,15 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"regexp"
-	"slices"
 	"syscall"
 	"time"
-
-	"github.com/jackc/pgx/v5/pgconn"
-
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // resumeLeader starts the server as the leader of its timeline again, under the lease that came with
@@ -75,21 +68,4 @@ func (r *repairer) recoverInPlace(ctx context.Context) bool {
 		}
 	}
 	return false
-}
-
-var lockedLoginTitle = regexp.MustCompile(`[)\]] (authentication|startup) waiting[ \x00]*$`)
-
-// hasLockedLogin reports whether a login waits for a lock on a catalog. A crashed leader that recovers as a
-// follower keeps the locks of its unfinished transactions, because it waits for the WAL that would end them.
-func hasLockedLogin(postmaster int) bool {
-	return slices.ContainsFunc(listChildren(postmaster), func(child string) bool {
-		title, _ := os.ReadFile("/proc/" + child + "/cmdline") // empty if the process has exited
-		return lockedLoginTitle.Match(title)
-	})
-}
-
-// mayComeFromLockedLogins reports whether a login may have waited for a lock, or found all connections taken by others that do.
-func mayComeFromLockedLogins(err error) bool {
-	refusal, refused := errors.AsType[*pgconn.PgError](err)
-	return isTimeout(err) || refused && refusal.Code == sqlstate.TooManyConnections
 }

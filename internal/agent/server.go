@@ -127,20 +127,22 @@ func isRecoveringFromCrash(postmaster int) bool {
 }
 
 // listChildren returns the child processes of a process, oldest first.
-func listChildren(pid int) []string {
+func listChildren(pid int) (all []int) {
 	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid)) // empty if the process has exited
-	return strings.Fields(string(children))
+	for field := range strings.FieldsSeq(string(children)) {
+		child, _ := strconv.Atoi(field) // the kernel writes only numbers
+		all = append(all, child)
+	}
+	return all
 }
 
 // findAuxiliaryProcess returns the ID of the postmaster's process of the given kind, or 0. The search
 // ends at the WAL writer, which starts last, so that it skips most clients.
 func findAuxiliaryProcess(postmaster int, kind string) int {
 	for _, child := range listChildren(postmaster) {
-		title, _ := os.ReadFile("/proc/" + child + "/cmdline") // empty if the process has exited
-		switch parseAuxiliaryTitle(title) {
+		switch parseAuxiliaryTitle(readProcessTitle(child)) {
 		case kind:
-			pid, _ := strconv.Atoi(child)
-			return pid
+			return child
 		case "walwriter":
 			return 0
 		}
@@ -151,9 +153,9 @@ func findAuxiliaryProcess(postmaster int, kind string) int {
 // A client's title begins with its role, which can have any name. It also has "host(port)" or "[local]".
 var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter)(?:[ \x00][^(\[:]*)?$`)
 
-func parseAuxiliaryTitle(title []byte) (kind string) {
-	if m := auxiliaryTitle.FindSubmatch(title); m != nil {
-		return string(m[1])
+func parseAuxiliaryTitle(title string) (kind string) {
+	if m := auxiliaryTitle.FindStringSubmatch(title); m != nil {
+		return m[1]
 	}
 	return ""
 }

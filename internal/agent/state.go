@@ -47,9 +47,9 @@ type state struct {
 	unprovenAt   time.Time // when something last answered a request without that proof
 	unreadableAt time.Time // when a read of the lease on the server last failed, or had a role that gets none
 
-	resume       uint32 // see agentproto.Request.Resume
-	loginsLocked bool   // see agentproto.Request.LoginsLocked
-	wasRival     bool
+	resume      uint32 // see agentproto.Request.Resume
+	stuckOnLock bool   // see agentproto.Request.StuckOnLock
+	wasRival    bool
 
 	archiving      agentproto.Archiving // see agentproto.Request
 	archivedBefore uint32
@@ -179,7 +179,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	problems := slices.DeleteFunc([]string{s.problem, s.foreignWALProblem, s.selfTestProblem, s.keepWALProblem, s.archiveProblem}, func(p string) bool { return p == "" })
 	problem := strings.Join(strings.Fields(strings.Join(problems, "; ")), " ") // the status has one line for it
 	r := agentproto.Request{
-		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout, LoginsLocked: s.loginsLocked,
+		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout, StuckOnLock: s.stuckOnLock,
 		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume, WasRival: s.wasRival, Unchosen: s.order.RulesOutLeading(),
 		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore, ForeignWAL: s.foreignWALOn != 0 && s.foreignWALOn >= s.order.Timeline,
 	}

@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -113,8 +112,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	// A backend's title names its role. That rules out a local backend that merely has the same
 	// process ID as the one on another host.
-	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if there is no such process
-	if !identifyDirectory(a.Data).isServerProcess(pid) || !strings.Contains(string(title), " "+conn.Config().User+" ") {
+	if !identifyDirectory(a.Data).isServerProcess(pid) || !strings.Contains(readProcessTitle(pid), " "+conn.Config().User+" ") {
 		if err := conn.Ping(ctx); err != nil {
 			return err // the backend has ended
 		}

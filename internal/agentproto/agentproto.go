@@ -62,8 +62,8 @@ type Request struct {
 	InRecovery bool `json:"in_recovery,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
 	Resume uint32 `json:"resume,omitempty"`
-	// LoginsLocked, beside Resume, is set if logins wait for a lock that the server has replayed as a follower.
-	LoginsLocked bool `json:"logins_locked,omitempty"`
+	// StuckOnLock is set if a client waits for a lock that the server has replayed, and no WAL arrives that could release it.
+	StuckOnLock bool `json:"stuck_on_lock,omitempty"`
 }
 
 // Response is a proxy's answer. Only the coordinator sets fields other than Coordinator.

@@ -1,0 +1,36 @@
+package agent
+
+import (
+	"errors"
+	"regexp"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+)
+
+// A server in recovery keeps the locks of a crashed leader's unfinished transactions, until it gets the WAL that
+// ends them. With a lock on a catalog it answers no new connection, so only its process titles show the cause.
+
+var (
+	waitingClientTitle     = regexp.MustCompile(`[)\]] [^(\[]+ waiting[ \x00]*$`)
+	streamingReceiverTitle = regexp.MustCompile(`: walreceiver +streaming `)
+)
+
+// isStuckOnLock reports whether a client waits for a lock, while the server receives no WAL that could release it.
+func isStuckOnLock(postmaster int) (stuck bool) {
+	for _, child := range listChildren(postmaster) {
+		title := readProcessTitle(child)
+		if streamingReceiverTitle.MatchString(title) {
+			return false
+		}
+		stuck = stuck || waitingClientTitle.MatchString(title)
+	}
+	return stuck
+}
+
+// mayComeFromLockedLogins reports whether a login may have waited for a lock, or found all connections taken by others that do.
+func mayComeFromLockedLogins(err error) bool {
+	refusal, refused := errors.AsType[*pgconn.PgError](err)
+	return isTimeout(err) || refused && refusal.Code == sqlstate.TooManyConnections
+}
