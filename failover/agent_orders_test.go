@@ -38,3 +38,29 @@ func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowerThatKeepsAFormerLeadersLockIsRejoined(t *testing.T) {
+	for name, c := range map[string]struct {
+		prepare func(leader, n *Node)
+		want    bool
+	}{
+		"left behind":               {func(_, _ *Node) {}, true},
+		"never seen":                {func(_, n *Node) { n.Seen, n.Timeline = 0, 0 }, true},
+		"it can be repointed":       {prepare: func(_, n *Node) { n.Failed = "" }},
+		"it has just answered":      {prepare: func(leader, n *Node) { n.Seen = leader.Seen }},
+		"on the current timeline":   {prepare: func(_, n *Node) { n.Timeline = 2 }},
+		"paused":                    {prepare: func(_, n *Node) { n.Held = true }},
+		"delayed":                   {prepare: func(_, n *Node) { n.Delayed = true }},
+		"the leader refuses logins": {prepare: func(leader, _ *Node) { leader.Failed = "password authentication failed" }},
+	} {
+		for _, stuck := range []bool{true, false} {
+			in := newAgentInput()
+			n := &in.Nodes[1]
+			n.Failed, n.Streaming, n.Timeline, n.Upstream, n.Seen = "timeout", false, 1, "n3:5432", in.Since
+			c.prepare(&in.Nodes[0], n)
+			if why := in.buildAgentResponse(n, agentproto.Request{StuckOnLock: stuck}, 0).Rejoin; (why != "") != (c.want && stuck) {
+				t.Errorf("%s, stuck = %t: %q", name, stuck, why)
+			}
+		}
+	}
+}

@@ -78,3 +78,17 @@ func TestSwitchoverIsRefusedIfALoginTriggerWrites(t *testing.T) {
 	s.openSession("ALTER ROLE postgres SET event_triggers = off")
 	must(t, s.runner.Switchover(t.Context(), ""))
 }
+
+func TestWaitingClientTitle(t *testing.T) {
+	for title, want := range map[string]bool{
+		"postgres: db2: app postgres 127.0.0.1(4711) authentication waiting\x00\x00": true,
+		"postgres: app postgres [local] PARSE waiting   ":                            true,
+		"postgres: waiting waiting [local] idle":                                     false,
+		"postgres: app postgres 127.0.0.1(4711) COMMIT waiting for 0/A00298":         false,
+		"postgres: db2: startup recovering 000000010000000000000009 waiting":         false,
+	} {
+		if got := waitingClientTitle.MatchString(title); got != want {
+			t.Errorf("%q: %t", title, got)
+		}
+	}
+}
