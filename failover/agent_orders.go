@@ -58,7 +58,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	return response
 }
 
-// mayResumeDuringFailover reports whether a former leader that allows no login may start as the leader again. Its
+// mayResumeDuringFailover reports whether a former leader with a locked catalog may start as the leader again. Its
 // followers usually hold the same lock, so that no server can be promoted. A promotion would wait for its lease.
 func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bool {
 	c := in.Decree.Change
