@@ -83,7 +83,8 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
 		return ""
 	}
-	if !in.isLeaderCheckedForRejoin() {
+	// A leader that has refused this proxy's login may have been restored, and must not be copied over its followers.
+	if leader := in.nodeAt(in.Decree.Leader); leader == nil || !in.hasLeaderAnsweredSince(leader.Recovered+topology.Instant(in.Timeout/3)) {
 		return ""
 	}
 	limit := stalledFollowerTimeouts * in.Timeout
@@ -95,13 +96,6 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 		return fmt.Sprintf("the server has not streamed from the leader for %v", stalled.Round(time.Second))
 	}
 	return ""
-}
-
-// isLeaderCheckedForRejoin reports whether the leader has answered for a while. One that has refused this
-// proxy's login may have been restored, and must not be copied over its followers.
-func (in *Input) isLeaderCheckedForRejoin() bool {
-	leader := in.nodeAt(in.Decree.Leader)
-	return leader != nil && in.hasLeaderAnsweredSince(leader.Recovered+topology.Instant(in.Timeout/3))
 }
 
 // agentRecord is what this proxy knows about the agent of one node.

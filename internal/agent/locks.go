@@ -3,9 +3,11 @@ package agent
 import (
 	"errors"
 	"regexp"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
@@ -29,8 +31,16 @@ func isStuckOnLock(postmaster int) (stuck bool) {
 	return stuck
 }
 
+// wasRecentlyStuckOnLock looks at the server again. With a lock_timeout, each client waits only briefly, so an earlier look counts too.
+func (r *repairer) wasRecentlyStuckOnLock() bool {
+	if isStuckOnLock(r.situation.server.pid) {
+		r.stuckAt = time.Now()
+	}
+	return time.Since(r.stuckAt) < r.situation.timeout
+}
+
 // mayComeFromLockedLogins reports whether a login may have waited for a lock, or found all connections taken by others that do.
 func mayComeFromLockedLogins(err error) bool {
 	refusal, refused := errors.AsType[*pgconn.PgError](err)
-	return isTimeout(err) || refused && refusal.Code == sqlstate.TooManyConnections
+	return isTimeout(err) || servers.IsLockTimeout(err) || refused && refusal.Code == sqlstate.TooManyConnections
 }

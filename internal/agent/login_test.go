@@ -53,7 +53,7 @@ func TestLeaderOutlastsALockedCatalogAndACrashDuringIt(t *testing.T) {
 
 func TestLockedLoginsExplainNoOtherRefusal(t *testing.T) {
 	for err, want := range map[error]bool{
-		context.DeadlineExceeded: true, &pgconn.PgError{Code: "53300"}: true,
+		context.DeadlineExceeded: true, &pgconn.PgError{Code: "53300"}: true, &pgconn.PgError{Code: "55P03"}: true,
 		&pgconn.PgError{Code: "28000"}: false, mismatchError{context.Canceled}: false,
 	} {
 		if got := mayComeFromLockedLogins(err); got != want {

@@ -34,6 +34,8 @@ type repairer struct {
 	processes  bool      // the server had processes at the last look
 	rebuilding bool      // at the last look, an lsnproxy command was working on files that another program had changed
 	lastWrite  time.Time // the result of findLastWrite before the latest attempt to use the stopped server's files
+
+	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -94,7 +96,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.resumeFailed = s.resumeFailed && !s.server.writable
 	}
 	if s.server.pid != was.pid {
-		s.lacksRoom = false
+		s.lacksRoom, r.stuckAt = false, time.Time{}
 		delete(r.attempts, verify)
 		delete(r.attempts, needPerson)
 	}
@@ -106,7 +108,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	if s.wantsToResume() {
 		resume = s.guard.Timeline
 	}
-	locked := (resume != 0 || s.order.OtherLeader != "" && !s.order.Following) && isStuckOnLock(s.server.pid)
+	locked := s.active && !s.server.writable && !s.order.Following && r.wasRecentlyStuckOnLock()
 	if wasRival := s.guard.Rival; resume != s.resume || locked != s.stuckOnLock || wasRival != s.wasRival {
 		r.update(func(s *state) bool { s.resume, s.stuckOnLock, s.wasRival = resume, locked, wasRival; return true })
 	}
@@ -156,7 +158,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet
 		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
 		defer cancel()
-		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) && !(mayComeFromLockedLogins(err) && isStuckOnLock(s.server.pid)) {
+		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) && !(mayComeFromLockedLogins(err) && r.wasRecentlyStuckOnLock()) {
 			return fmt.Errorf("another server may be running at %s: %w", r.Node, err)
 		}
 	}
