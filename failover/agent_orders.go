@@ -49,9 +49,6 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		}
 	default:
 		response.OtherLeader, response.Rejoin, response.Recording = d.Leader, in.explainAgentRejoin(n), c != nil
-		if request.StuckOnLock && in.isLeftOnOldTimeline(n) {
-			response.Rejoin = "the server keeps a former leader's lock on a catalog, so it cannot be repointed"
-		}
 		response.Following = n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !in.needsRejoin(n)
 		response.Losses, response.WasAhead = in.listLossesForAgent(), n.WasAhead
 	}
@@ -69,12 +66,6 @@ func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bo
 		return false
 	}
 	return in.explainAgentFence(n, c.Timeline, in.Now) == ""
-}
-
-// isLeftOnOldTimeline reports whether a follower has not answered since it last followed an earlier leader.
-func (in *Input) isLeftOnOldTimeline(n *Node) bool {
-	return !n.isReachable() && !n.Held && !n.Delayed && n.Timeline < in.Decree.Timeline &&
-		in.Now.Since(max(n.Seen, in.Since)) >= 2*in.Timeout && in.isLeaderCheckedForRejoin()
 }
 
 // findRequiredWAL returns how much WAL the recorded leader must still have in order to start as the

@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
@@ -39,27 +41,21 @@ func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
 	}
 }
 
-func TestFollowerThatKeepsAFormerLeadersLockIsRejoined(t *testing.T) {
-	for name, c := range map[string]struct {
-		prepare func(leader, n *Node)
-		want    bool
-	}{
-		"left behind":               {func(_, _ *Node) {}, true},
-		"never seen":                {func(_, n *Node) { n.Seen, n.Timeline = 0, 0 }, true},
-		"it can be repointed":       {prepare: func(_, n *Node) { n.Failed = "" }},
-		"it has just answered":      {prepare: func(leader, n *Node) { n.Seen = leader.Seen }},
-		"on the current timeline":   {prepare: func(_, n *Node) { n.Timeline = 2 }},
-		"paused":                    {prepare: func(_, n *Node) { n.Held = true }},
-		"delayed":                   {prepare: func(_, n *Node) { n.Delayed = true }},
-		"the leader refuses logins": {prepare: func(leader, _ *Node) { leader.Failed = "password authentication failed" }},
-	} {
-		for _, stuck := range []bool{true, false} {
-			in := newAgentInput()
-			n := &in.Nodes[1]
-			n.Failed, n.Streaming, n.Timeline, n.Upstream, n.Seen = "timeout", false, 1, "n3:5432", in.Since
-			c.prepare(&in.Nodes[0], n)
-			if why := in.buildAgentResponse(n, agentproto.Request{StuckOnLock: stuck}, 0).Rejoin; (why != "") != (c.want && stuck) {
-				t.Errorf("%s, stuck = %t: %q", name, stuck, why)
+// The lock can hide from the health checks that an operator has paused replay.
+func TestFollowerThatKeepsALockIsLeftToAnOperator(t *testing.T) {
+	for _, stuck := range []bool{true, false} {
+		in := newAgentInput()
+		n, agent := &in.Nodes[1], agentRecord{heardAt: in.Now, latest: agentproto.Request{StuckOnLock: stuck}}
+		n.Failed, n.Streaming, n.Timeline, n.Upstream, n.Seen = "ERROR: lock timeout (SQLSTATE 55P03)", false, 1, "n3:5432", in.Since
+		agent.describeAgent(n, in.Now, in.Timeout)
+		order, advice := in.buildAgentResponse(n, agent.latest, 0).Rejoin, fmt.Sprint(in.findWarnings())
+		if order != "" || strings.Contains(advice, "lsnproxy rejoin") != stuck {
+			t.Errorf("stuck = %t: order %q, advice %q", stuck, order, advice)
+		}
+		for phase, target := range map[Phase]string{Fence: "", Promotion: n.Address} {
+			in.setChange(Failover, phase, target)
+			if advice := in.adviseOnBlockedStep(Step{Phase: phase, Blocked: true}); strings.Contains(advice, "Locked catalogs") != stuck {
+				t.Errorf("stuck = %t, phase %v: %q", stuck, phase, advice)
 			}
 		}
 	}

@@ -125,7 +125,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	switch {
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
-		n.InRecovery = r.latest.InRecovery
+		n.InRecovery, n.stuckOnLock = r.latest.InRecovery, r.latest.StuckOnLock
 		n.CanShutDown, n.ShutDownLSN = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

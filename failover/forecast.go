@@ -109,6 +109,7 @@ func (in *Input) adviseOnBlockedForecast() string {
 const (
 	seeRestoreRecipe   = `see "The servers were restored from a backup" in docs/disaster-recovery.md`
 	seePromotionRecipe = `see "A server was promoted by hand or restored" in docs/disaster-recovery.md`
+	lockAdvice         = ` keeps a lock that it has replayed: see "Locked catalogs" in docs/failover.md`
 )
 
 // adviseOnBlockedStep returns what an operator can do to unblock the step, or "" if it is not blocked.
@@ -152,6 +153,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		}
 		if n := in.nodeAt(c.Target); n != nil && n.isReachable() && c.isTargetBehind(n) {
 			return c.adviseOnRestoredTarget(n)
+		} else if n != nil && n.stuckOnLock {
+			return n.Address + lockAdvice
 		}
 		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be; if it is permanently lost, run lsnproxy server dead %[1]s", c.Target)
 	}
@@ -231,6 +234,8 @@ func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 		case n.Address == in.Decree.Change.Old || n.isReachable() || n.Dead:
 		case in.wasRival(n):
 			advice = append(advice, n.Address+" has accepted writes and must not start as a follower; to rejoin it or make it the leader, "+seePromotionRecipe)
+		case n.stuckOnLock:
+			advice = append(advice, n.Address+lockAdvice)
 		default:
 			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), "start "+n.Address))
 		}
@@ -326,6 +331,11 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), in.adviseOnRejoin(n, leader.Address)})
 		case in.needsRejoin(n):
 			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), in.adviseOnRejoin(n, leader.Address)})
+		case n.Failed != "" && n.stuckOnLock:
+			all = append(all, Concern{
+				n.Address, "keeps a lock that it has replayed, and does not stream; the health check fails: " + n.Failed,
+				"if that lasts, and its replay is not paused or delayed on purpose, " + RejoinCommand(n.Address, leader.Address),
+			})
 		case n.adviseOnFailedHealthCheck() != "":
 			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.AdviceForHealthCheckError(n.Failed)})
 		case n.Failed != "":
