@@ -51,6 +51,7 @@
 //	fence_hook.go   running the fence hook before a promotion
 //	switchover.go   choosing the target of a switchover
 //	sync.go         tracking the leader's synchronous standbys
+//	sync_names.go   the synchronous_standby_names of a new leader
 //	sync_pending.go waiting until commits obey synchronous_standby_names
 //	sync_proof.go   proving that the target has every synchronous commit
 //	sync_stored.go  the synchronous set that outlives a restart of all proxies

@@ -371,7 +371,7 @@ func (in *Input) findWarnings() (all []Concern) {
 	if c, ok := leader.warnOfArchiveFailure(); ok {
 		all = append(all, c)
 	}
-	all = append(all, in.warnOfArchiveModeOff(leader)...)
+	all = slices.Concat(all, in.warnOfArchiveModeOff(leader), in.warnOfFollowersStandbyNames(leader))
 	if in.isLimitReached() {
 		all = append(all, Concern{leader.Address, in.describeLimit(), limitRemedy})
 	}

@@ -102,26 +102,6 @@ func (in *Input) publishLeader(n *Node) Step {
 	return in.newLeaderRecordStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }
 
-// syncStandbyNamesForNewLeader returns the value of synchronous_standby_names that the new leader n needs. With
-// synchronous durability, it is derived from the former leader's value, because the setting is not
-// replicated. Otherwise it is n's current value. The former leader is listed under the
-// application_name that it had while it was the leader, since a different server may now be at its
-// address.
-func (in *Input) syncStandbyNamesForNewLeader(n *Node) string {
-	if !in.Sync {
-		return n.Names
-	}
-	sync := in.latestSyncReplicationState(in.Decree.Change)
-	r, ok := parseSyncStandbyNames(sync.Names)
-	if !ok || n.Identity.isSameServer(sync.Identity) && n.Names != "" && sync.StoredAt != 0 {
-		return n.Names // a former leader's own setting may be newer than the stored one
-	}
-	if !r.matchesStandbyName(n.Name) || r.matchesStandbyName("*") {
-		return sync.Names
-	}
-	return r.formatForNewLeader(n.Name, sync.Own)
-}
-
 // finishLeaderChange completes a leader change: it repoints the followers, adds the change to the
 // history, and removes it from the leader record.
 func (in *Input) finishLeaderChange() Step {
