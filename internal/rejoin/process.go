@@ -54,7 +54,7 @@ func isServerProcess(pid int, data string) bool {
 func checkServerProcess(pid int, data string) (bool, error) {
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
 	name, err := os.ReadFile(filepath.Join(proc, "comm"))
-	if err != nil || !strings.HasPrefix(string(name), "postgres") && string(name) != "postmaster\n" {
+	if err != nil || !runsPostgres(proc, strings.TrimSpace(string(name))) {
 		return false, err
 	}
 	cwd, err := os.Stat(filepath.Join(proc, "cwd")) // a zombie has none
@@ -63,6 +63,18 @@ func checkServerProcess(pid int, data string) (bool, error) {
 	}
 	dir, err := os.Stat(data)
 	return err == nil && os.SameFile(cwd, dir), err
+}
+
+// runsPostgres also accepts a renamed program, but not a script such as an archive_command named postgres-archive.
+func runsPostgres(proc, name string) bool {
+	switch {
+	case name == "postgres", name == "postmaster":
+		return true
+	case !strings.HasPrefix(name, "postgres"):
+		return false
+	}
+	program, err := os.Readlink(filepath.Join(proc, "exe"))
+	return err != nil || strings.HasPrefix(filepath.Base(program), "postgres")
 }
 
 // stop shuts the server down in fast mode, and in immediate mode if that times out. It returns when

@@ -33,3 +33,22 @@ func TestShutdownWaitsWhileTheArchiverMakesProgress(t *testing.T) {
 		})
 	}
 }
+
+func TestScriptIsNoServerProcess(t *testing.T) {
+	for _, c := range []struct {
+		name, program string
+		want          bool
+	}{
+		{"postgres", "/bin/postgres", true},
+		{"postmaster", "/bin/postgres", true},
+		{"postgres15", "/bin/postgres15 (deleted)", true},
+		{"postgres-archiv", "/bin/dash", false},
+		{"cp", "/bin/cp", false},
+	} {
+		proc := t.TempDir()
+		must(t, os.Symlink(c.program, filepath.Join(proc, "exe")))
+		if runsPostgres(proc, c.name) != c.want {
+			t.Errorf("%+v", c)
+		}
+	}
+}
