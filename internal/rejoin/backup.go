@@ -211,7 +211,11 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 			args = append(args, "--tablespace-mapping="+escape.Replace(s.location)+"="+escape.Replace(s.localDir))
 		}
 	}
-	if _, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...); err != nil {
+	err := j.leader.releaseWALWhile(ctx, filepath.Join(dir, "pg_wal"), func() error {
+		_, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	return (&localServer{Rejoin: j.Rejoin, data: dir}).markCopiedWAL()

@@ -46,6 +46,7 @@
 //	orphans.go      files that a crash has left without WAL
 //	truncate.go     removing WAL that was not replayed
 //	guard.go        crash recovery; keeping a half-changed server from starting
+//	slot.go         the replication slot on the leader
 //	backup.go       pg_basebackup
 //	directories.go  where a copy goes; removing old data directories
 //	links.go        tablespace and WAL directories, and whose data they hold

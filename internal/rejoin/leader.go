@@ -137,41 +137,6 @@ func (s *leaderConn) checkIsOtherServer(ctx context.Context, h *localServer) err
 	return nil
 }
 
-// reserveWAL makes the leader retain WAL from its last checkpoint onward, using the server's slot
-// or else a temporary one. A slot that retains no WAL is recreated.
-func (s *leaderConn) reserveWAL(ctx context.Context) error {
-	if s.slot == "" {
-		_, err := s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot('lsnproxy_rejoin_' || pg_backend_pid(), true, true)")
-		if err != nil {
-			s.Log.Warn("could not create a temporary replication slot; the leader may remove WAL that is still needed", "error", err)
-		}
-		return nil
-	}
-	var physical, active, retainsNoWAL bool
-	err := s.conn.QueryRow(ctx, `SELECT slot_type = 'physical', active, restart_lsn IS NULL OR wal_status = 'lost'
- FROM pg_replication_slots WHERE slot_name = $1`, s.slot).Scan(&physical, &active, &retainsNoWAL)
-	switch {
-	case errors.Is(err, pgx.ErrNoRows):
-		s.slotCreated = true
-	case err != nil:
-		return err
-	case !physical:
-		return fmt.Errorf("replication slot %s is not a physical slot", s.slot)
-	case active || !retainsNoWAL:
-		return nil
-	default:
-		s.Log.Warn("recreating the replication slot because it retains no WAL", "slot", s.slot)
-		if _, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot); err != nil {
-			return err
-		}
-	}
-	if _, err = s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", s.slot); err != nil {
-		s.slotCreated = false
-		return fmt.Errorf("could not create replication slot %s: %w", s.slot, err)
-	}
-	return nil
-}
-
 // readHistory reads the history of the leader's timeline.
 func (s *leaderConn) readHistory(ctx context.Context, _ *localServer) (err error) {
 	var segment string

@@ -37,10 +37,16 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 			j.Log.Info("the server runs, and streams from the leader once its recovery_min_apply_delay has passed", "data", j.Data)
 			return nil
 		}
-		replayed := j.watchReplay()
+		replayed, slotChecked := j.watchReplay(), time.Time{}
 		err = j.waitWhileProgressing(ctx, func() (bool, progress, error) {
 			if !j.isRunning() {
 				return false, progress{}, errors.New("it has stopped")
+			}
+			if time.Since(slotChecked) >= slotInterval {
+				slotChecked = time.Now()
+				if err := j.leader.renewLostSlot(ctx); err != nil { // the server's attempt to stream may hold it for a moment
+					j.Log.Warn("could not check or recreate the replication slot", "error", err)
+				}
 			}
 			at, err := j.receivedLSN(ctx, since)
 			return at >= end, progress{at, replayed()}, err

@@ -1,0 +1,101 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// temporarySlot is the SQL for the name of the slot that retains WAL for a server without its own.
+const temporarySlot = "'lsnproxy_rejoin_' || pg_backend_pid()"
+
+// slotInterval is how often the slot is advanced or checked while a rejoin waits.
+const slotInterval = time.Second
+
+// reserveWAL makes the leader retain WAL from its last checkpoint onward, using the server's slot
+// or else a temporary one. A slot that retains no WAL is recreated.
+func (s *leaderConn) reserveWAL(ctx context.Context) error {
+	if s.slot == "" {
+		_, err := s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot("+temporarySlot+", true, true)")
+		if err != nil {
+			s.Log.Warn("could not create a temporary replication slot; the leader may remove WAL that is still needed", "error", err)
+		}
+		return nil
+	}
+	var physical, active, retainsNoWAL bool
+	err := s.conn.QueryRow(ctx, `SELECT slot_type = 'physical', active, restart_lsn IS NULL OR wal_status = 'lost'
+ FROM pg_replication_slots WHERE slot_name = $1`, s.slot).Scan(&physical, &active, &retainsNoWAL)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows):
+		s.slotCreated = true
+	case err != nil:
+		return err
+	case !physical:
+		return fmt.Errorf("replication slot %s is not a physical slot", s.slot)
+	case active || !retainsNoWAL:
+		return nil
+	default:
+		s.Log.Warn("recreating the replication slot because it retains no WAL", "slot", s.slot)
+		if _, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot); err != nil {
+			return err
+		}
+	}
+	if _, err = s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", s.slot); err != nil {
+		s.slotCreated = false
+		return fmt.Errorf("could not create replication slot %s: %w", s.slot, err)
+	}
+	return nil
+}
+
+// renewLostSlot recreates the server's slot if the leader has invalidated it since reserveWAL. From PostgreSQL 18 on,
+// the server could not stream from it even after the archive has supplied the WAL.
+func (s *leaderConn) renewLostSlot(ctx context.Context) error {
+	var lost bool
+	err := s.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND wal_status = 'lost')", s.slot).Scan(&lost)
+	if !lost {
+		return err
+	}
+	return s.reserveWAL(ctx)
+}
+
+// releaseWALWhile runs a base backup, and meanwhile lets the leader remove the WAL that has arrived in walDir. Otherwise
+// the slot would retain all the WAL of a copy that takes hours. The option --slot of pg_basebackup can use neither a
+// temporary slot, nor one that a dead connection still holds.
+func (s *leaderConn) releaseWALWhile(ctx context.Context, walDir string, backup func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- backup() }()
+	for warned := false; ; {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(slotInterval):
+		}
+		if err := errors.Join(s.renewLostSlot(ctx), s.releaseCopiedWAL(ctx, walDir)); err != nil && ctx.Err() == nil && !warned {
+			s.Log.Warn("could not advance the replication slot; the leader may retain all WAL until the copy ends", "error", err)
+			warned = true
+		}
+	}
+}
+
+// releaseCopiedWAL advances the slot to the last complete segment in walDir, where the copy's last record may begin.
+func (s *leaderConn) releaseCopiedWAL(ctx context.Context, walDir string) error {
+	var size uint64
+	if err := s.conn.QueryRow(ctx, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").Scan(&size); err != nil {
+		return err
+	}
+	segments, _ := listSegments(walDir, size) // the directory may not exist yet
+	if len(segments) < 2 {
+		return nil
+	}
+	copied := lsn.LSN((slices.Max(slices.Collect(maps.Values(segments))) - 1) * size)
+	_, err := s.conn.Exec(ctx, `SELECT pg_replication_slot_advance(slot_name, $2::text::pg_lsn) FROM pg_replication_slots
+ WHERE (slot_name = $1 AND NOT active OR slot_name = `+temporarySlot+`) AND restart_lsn < $2::text::pg_lsn`, s.slot, copied.String())
+	return err
+}

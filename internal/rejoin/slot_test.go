@@ -1,0 +1,55 @@
+package rejoin
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+func TestLeaderDoesNotRetainTheWALThatACopyHasReceived(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	for _, slot := range []string{"own", ""} {
+		s.appendLines("postgresql.auto.conf", "primary_slot_name = '"+slot+"'")
+		r, fast := s.newRejoin(), s.path("../fast")
+		r.Command = func(program string, args ...string) *exec.Cmd {
+			if filepath.Base(program) != "pg_basebackup" || len(args) < 2 {
+				return s.node.Command(program, args...)
+			}
+			// The main process waits while its child streams WAL, as during a long copy.
+			const script = `"$@" --max-rate=16M & until [ -n "$(cat /proc/$!/task/$!/children)" ]; do sleep 0.01; done
+kill -STOP $!; until [ -e "$0" ]; do sleep 0.1; done; rm "$0"; kill -CONT $!; wait $!`
+			return s.node.Command("sh", append([]string{"-c", script, fast, program}, args...)...)
+		}
+		done := make(chan error, 1)
+		go func() { done <- r.Clone(t.Context(), CloneOptions{Replace: true}) }()
+		pgtest.Eventually(t, "the copy streams WAL", func() bool {
+			return query(t, s.leader, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'pg_basebackup' AND state = 'streaming'") == "1"
+		})
+		begun := query(t, s.leader, "SELECT pg_current_wal_lsn()")
+		for range 3 {
+			query(t, s.leader, "SELECT pg_logical_emit_message(false, '', 'x'), pg_switch_wal()")
+		}
+		pgtest.Eventually(t, "the slot advances", func() bool {
+			return query(t, s.leader, "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^(own|lsnproxy_rejoin)' AND restart_lsn > '"+begun+"'") == "1"
+		})
+		must(t, os.WriteFile(fast, nil, 0o666))
+		must(t, <-done)
+	}
+}
+
+func TestSlotThatIsLostBeforeTheServerStreamsIsRecreated(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off"}})
+	must(t, s.newRejoin().withJob(soon(t), func(j *job, ctx context.Context) error {
+		s.loseSlot()
+		err := j.leader.renewLostSlot(ctx)
+		if got := query(t, s.leader, "SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'own'"); got != "reserved" {
+			t.Errorf("the slot is %s", got)
+		}
+		return err
+	}))
+}
