@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -183,7 +184,7 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 			r.recordPromotionRequest(in.nodeAt(s.Node), err)
 			return err
 		case PrepareLeader:
-			return prepareLeaderForWrites(ctx, conn, s.To)
+			return prepareLeaderForWrites(ctx, conn, s.To, in.Sync)
 		case CreateMarkerSlot:
 			return createServerIdentitySlot(ctx, conn, s.To)
 		case WakeFollower:
@@ -403,19 +404,18 @@ func awaitEndOfRecovery(ctx context.Context, conn *pgx.Conn) error {
 	}
 }
 
-// prepareLeaderForWrites sets synchronous_standby_names to the given value and resets
-// default_transaction_read_only.
-func prepareLeaderForWrites(ctx context.Context, conn *pgx.Conn, syncStandbyNames string) error {
+// prepareLeaderForWrites sets synchronous_standby_names to the given value and resets default_transaction_read_only.
+// Without synchronous durability, the server leads even if it refuses the list, so it must not stay read-only then.
+func prepareLeaderForWrites(ctx context.Context, conn *pgx.Conn, syncStandbyNames string, synchronous bool) error {
 	var now string
-	if err := conn.QueryRow(ctx, "SELECT current_setting('synchronous_standby_names')").Scan(&now); err != nil {
+	err := conn.QueryRow(ctx, "SELECT current_setting('synchronous_standby_names')").Scan(&now)
+	if err == nil && now != syncStandbyNames {
+		err = alterSystem(ctx, conn, "synchronous_standby_names", syncStandbyNames)
+	}
+	if err != nil && (synchronous || conn.IsClosed()) {
 		return err
 	}
-	if now != syncStandbyNames {
-		if err := alterSystem(ctx, conn, "synchronous_standby_names", syncStandbyNames); err != nil {
-			return err
-		}
-	}
-	return alterSystem(ctx, conn, "default_transaction_read_only", nil)
+	return cmp.Or(alterSystem(ctx, conn, "default_transaction_read_only", nil), err)
 }
 
 // commitLeaderRecord proposes the new leader record that the step contains, and waits until a majority of

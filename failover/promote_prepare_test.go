@@ -7,6 +7,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestReadOnlyServerIsNotPublishedAfterAFailedConnection(t *testing.T) {
@@ -23,6 +27,20 @@ func TestReadOnlyServerIsNotPublishedAfterAFailedConnection(t *testing.T) {
 			if (s.Do != Decide) != waits || strings.Contains(in.adviseOnBlockedStep(s), "log in on n1") != waits {
 				t.Errorf("after %v: %+v", cause, s)
 			}
+		}
+	}
+}
+
+func TestRefusedStandbyNamesLeaveOnlyASynchronousLeaderReadOnly(t *testing.T) {
+	t.Parallel()
+	conn, err := pgx.Connect(pgtest.Soon(t), pgtest.Start(t, pgcluster.Options{}).Leader().URL("postgres"))
+	pgtest.Must(t, err)
+	defer pgops.CloseConn(conn)
+	for _, synchronous := range []bool{true, false} {
+		pgtest.Must(t, setReadOnly(pgtest.Soon(t), conn, false))
+		refusal := prepareLeaderForWrites(pgtest.Soon(t), conn, "(invalid", synchronous)
+		if readOnly := conn.PgConn().ParameterStatus("default_transaction_read_only"); refusal == nil || (readOnly == "on") != synchronous {
+			t.Errorf("synchronous = %t: read-only is %s after %v", synchronous, readOnly, refusal)
 		}
 	}
 }

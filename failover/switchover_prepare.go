@@ -38,7 +38,8 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 	if target := trial.switchoverTarget(); target != nil {
 		wish.To = target.Address
 		names := trial.syncStandbyNamesForNewLeader(target)
-		if err := errors.Join(r.checkReadOnlyLogin(ctx, leader), r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, names != target.Names)); err != nil {
+		needsNames := names != target.Names && (in.Sync || in.wouldWaitForItself(target))
+		if err := errors.Join(r.checkReadOnlyLogin(ctx, leader), r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, needsNames)); err != nil {
 			return err
 		}
 		if in.Sync && names != "" {

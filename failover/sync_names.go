@@ -1,20 +1,29 @@
 package failover
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
 
-// syncStandbyNamesForNewLeader returns the value of synchronous_standby_names that the new leader n needs. With
-// synchronous durability, or if n would wait for itself, it is derived from the former leader's value, because the
-// setting is not replicated. Otherwise it is n's current value. The former leader is listed under the
-// application_name that it had while it was the leader, since a different server may now be at its
-// address.
+// syncStandbyNamesForNewLeader returns the value of synchronous_standby_names that the new leader n needs. The setting
+// is not replicated, but a base backup copies it. Without synchronous durability, only such a copy is corrected.
 func (in *Input) syncStandbyNamesForNewLeader(n *Node) string {
-	if !in.Sync && !in.wouldWaitForItself(n) {
-		return n.Names
-	}
 	sync := in.latestSyncReplicationState(in.Decree.Change)
-	if !in.Sync && sync.Seen && sync.Names == "" {
+	switch derived := deriveStandbyNames(sync, n); {
+	case in.Sync:
+		return derived
+	case in.wouldWaitForItself(n) && sync.Seen && sync.Names == "":
 		return ""
+	case in.wouldWaitForItself(n), in.listsItselfInPlaceOfAStandby(n, derived):
+		return derived
 	}
+	return n.Names
+}
+
+// deriveStandbyNames returns the former leader's list for n. The former leader is listed under the application_name
+// that it had while it was the leader, since a different server may now be at its address.
+func deriveStandbyNames(sync Sync, n *Node) string {
 	r, ok := parseSyncStandbyNames(sync.Names)
 	if !ok || n.Identity.isSameServer(sync.Identity) && n.Names != "" && sync.StoredAt != 0 {
 		return n.Names // a former leader's own setting may be newer than the stored one
@@ -25,11 +34,21 @@ func (in *Input) syncStandbyNamesForNewLeader(n *Node) string {
 	return r.formatForNewLeader(n.Name, sync.Own)
 }
 
-// wouldWaitForItself reports whether n needs its own name in its synchronous_standby_names, as it can after a base
-// backup has copied the leader's value.
+// wouldWaitForItself reports whether n needs its own name in its synchronous_standby_names.
 func (in *Input) wouldWaitForItself(n *Node) bool {
 	r, _ := parseSyncStandbyNames(n.Names) // an empty list has no name
 	return containsFold(r.names, n.Name) && in.listsTooFewNodes(n.Names, n)
+}
+
+// listsItselfInPlaceOfAStandby reports whether n lists itself, and the derived list only adds to its other standbys.
+// Lists that differ in more than that may do so on purpose.
+func (in *Input) listsItselfInPlaceOfAStandby(n *Node, derivedNames string) bool {
+	own, _ := parseSyncStandbyNames(n.Names) // an empty list has no name
+	derived, _ := parseSyncStandbyNames(derivedNames)
+	shared := slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Address != n.Address && strings.EqualFold(o.Name, n.Name) })
+	adds := slices.ContainsFunc(derived.names, func(name string) bool { return !own.matchesStandbyName(name) })
+	drops := slices.ContainsFunc(own.names, func(name string) bool { return !strings.EqualFold(name, n.Name) && !containsFold(derived.names, name) })
+	return containsFold(own.names, n.Name) && !shared && adds && !drops && derived.count == own.count
 }
 
 // listsTooFewNodes reports whether the nodes other than leader cannot be all the standbys that names requires.
