@@ -56,19 +56,22 @@ func (s *leaderConn) reserveWAL(ctx context.Context) error {
 
 // renewLostSlot recreates the server's slot if the leader has invalidated it since reserveWAL. From PostgreSQL 18 on,
 // the server could not stream from it even after the archive has supplied the WAL.
-func (s *leaderConn) renewLostSlot(ctx context.Context) error {
-	var lost bool
-	err := s.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND wal_status = 'lost')", s.slot).Scan(&lost)
+func (s *leaderConn) renewLostSlot(ctx context.Context) (lost bool, err error) {
+	err = s.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND wal_status = 'lost')", s.slot).Scan(&lost)
 	if !lost {
-		return err
+		return false, err
 	}
-	return s.reserveWAL(ctx)
+	return true, s.reserveWAL(ctx)
 }
 
 // releaseWALWhile runs a base backup, and meanwhile lets the leader remove the WAL that has arrived in walDir. Otherwise
 // the slot would retain all the WAL of a copy that takes hours. The option --slot of pg_basebackup can use neither a
 // temporary slot, nor one that a dead connection still holds.
 func (s *leaderConn) releaseWALWhile(ctx context.Context, walDir string, backup func() error) error {
+	// Canceling a query closes the connection, which is still needed to drop the slot.
+	patient, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(2*time.Second, cancel) })()
 	done := make(chan error, 1)
 	go func() { done <- backup() }()
 	for warned := false; ; {
@@ -77,7 +80,8 @@ func (s *leaderConn) releaseWALWhile(ctx context.Context, walDir string, backup 
 			return err
 		case <-time.After(slotInterval):
 		}
-		if err := errors.Join(s.renewLostSlot(ctx), s.releaseCopiedWAL(ctx, walDir)); err != nil && ctx.Err() == nil && !warned {
+		_, err := s.renewLostSlot(patient)
+		if err = errors.Join(err, s.releaseCopiedWAL(patient, walDir)); err != nil && ctx.Err() == nil && !warned {
 			s.Log.Warn("could not advance the replication slot; the leader may retain all WAL until the copy ends", "error", err)
 			warned = true
 		}
@@ -85,6 +89,7 @@ func (s *leaderConn) releaseWALWhile(ctx context.Context, walDir string, backup 
 }
 
 // releaseCopiedWAL advances the slot to the last complete segment in walDir, where the copy's last record may begin.
+// A slot in synchronized_standby_slots stays, because logical consumers must not get ahead of a server that can be promoted.
 func (s *leaderConn) releaseCopiedWAL(ctx context.Context, walDir string) error {
 	var size uint64
 	if err := s.conn.QueryRow(ctx, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").Scan(&size); err != nil {
@@ -96,6 +101,7 @@ func (s *leaderConn) releaseCopiedWAL(ctx context.Context, walDir string) error 
 	}
 	copied := lsn.LSN((slices.Max(slices.Collect(maps.Values(segments))) - 1) * size)
 	_, err := s.conn.Exec(ctx, `SELECT pg_replication_slot_advance(slot_name, $2::text::pg_lsn) FROM pg_replication_slots
- WHERE (slot_name = $1 AND NOT active OR slot_name = `+temporarySlot+`) AND restart_lsn < $2::text::pg_lsn`, s.slot, copied.String())
+ WHERE (slot_name = $1 AND NOT active OR slot_name = `+temporarySlot+`) AND restart_lsn < $2::text::pg_lsn
+ AND slot_name::text <> ALL (regexp_split_to_array(lower(COALESCE(current_setting('synchronized_standby_slots', true), '')), '\W+'))`, s.slot, copied.String())
 	return err
 }

@@ -46,7 +46,7 @@ func TestSlotThatIsLostBeforeTheServerStreamsIsRecreated(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off"}})
 	must(t, s.newRejoin().withJob(soon(t), func(j *job, ctx context.Context) error {
 		s.loseSlot()
-		err := j.leader.renewLostSlot(ctx)
+		_, err := j.leader.renewLostSlot(ctx)
 		if got := query(t, s.leader, "SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'own'"); got != "reserved" {
 			t.Errorf("the slot is %s", got)
 		}

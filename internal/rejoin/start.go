@@ -42,10 +42,13 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 			if !j.isRunning() {
 				return false, progress{}, errors.New("it has stopped")
 			}
-			if time.Since(slotChecked) >= slotInterval {
+			if j.hasArchive && time.Since(slotChecked) >= slotInterval {
 				slotChecked = time.Now()
-				if err := j.leader.renewLostSlot(ctx); err != nil { // the server's attempt to stream may hold it for a moment
+				if lost, err := j.leader.renewLostSlot(ctx); err != nil { // the server's attempt to stream may hold it for a moment
 					j.Log.Warn("could not check or recreate the replication slot", "error", err)
+				} else if lost { // the new slot's LSN must not pass for one that the server has received
+					end, err = pgops.ForceFlush(ctx, j.leader.conn)
+					return false, progress{segments: replayed()}, err
 				}
 			}
 			at, err := j.receivedLSN(ctx, since)
