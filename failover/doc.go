@@ -56,6 +56,7 @@
 //	sync_proof.go   proving that the target has every synchronous commit
 //	sync_stored.go  the synchronous set that outlives a restart of all proxies
 //	dead.go         servers that an operator has declared dead
+//	leftover_slots.go  the unused replication slots of a former leader
 //	promote.go      promoting, publishing and routine upkeep
 //	target_restored.go  a target that has lost WAL since it was chosen
 //	repoint.go      finding the followers that must be repointed
