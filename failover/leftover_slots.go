@@ -17,7 +17,7 @@ func (in *Input) planSlotDrop() (Step, bool) {
 		}
 		for j := range in.Nodes {
 			o := &in.Nodes[j]
-			if i != j && o.Slot != "" && slices.Contains(n.Unused, o.Slot) && in.needsNoSlotOnFollowers(o) {
+			if i != j && o.Slot != "" && slices.Contains(n.Unused, o.Slot) && in.needsNoSlotOn(n, o) {
 				return Step{Do: DropSlot, Phase: Steady, Node: n.Address, To: o.Slot, Why: "dropping the unused slot of " + o.Address}, true
 			}
 		}
@@ -25,14 +25,14 @@ func (in *Input) planSlotDrop() (Step, bool) {
 	return Step{}, false
 }
 
-// needsNoSlotOnFollowers reports whether n leads or gets its WAL from the leader. A node that is down while it is rebuilt
-// does so too: the leader has its slot, and nobody has chosen a follower as its upstream.
-func (in *Input) needsNoSlotOnFollowers(n *Node) bool {
+// needsNoSlotOn reports whether n leads or gets its WAL from the leader, and not from the given follower. A node that has
+// been down since that follower led does so too, if a rebuild has created its slot on the leader.
+func (in *Input) needsNoSlotOn(follower, n *Node) bool {
 	leader := in.nodeAt(in.Decree.Leader)
 	if n.isReachable() {
 		return n == leader || n.Upstream == leader.Address
 	}
-	return n != leader && slices.Contains(leader.Unused, n.Slot) && (!n.Follower || n.Upstream == leader.Address || in.hasMissedLeaderChange(n))
+	return n != leader && n.Seen < follower.Led && slices.Contains(leader.Unused, n.Slot)
 }
 
 // warnOfLeftoverSlots returns a warning for each former leader with unused physical slots that belong
