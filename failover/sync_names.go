@@ -69,14 +69,20 @@ func (in *Input) warnOfFollowersStandbyNames(leader *Node) (all []Concern) {
 	if in.Mode != Promote || in.Sync || in.listsTooFewNodes(leader.Names, leader) {
 		return nil
 	}
+	trial := *in
+	trial.Decree.Change = in.newLeaderChange(Failover, "")
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.Seen == 0 {
 			return nil // its name is unknown
 		}
-		if in.isNowFollower(n) && n.Priority != NeverPromote && in.listsTooFewNodes(n.Names, n) && !in.wouldWaitForItself(n) {
+		if !in.isNowFollower(n) || n.Priority == NeverPromote || trial.syncStandbyNamesForNewLeader(n) != n.Names {
+			continue
+		}
+		r, _ := parseSyncStandbyNames(n.Names) // an empty list has no name
+		if in.listsTooFewNodes(n.Names, n) || containsFold(r.names, n.Name) && !r.matchesStandbyName(leader.Name) {
 			all = append(all, Concern{
-				n.Address, fmt.Sprintf("may be unable to commit as the leader: its synchronous_standby_names is %s, which lists too few of the other nodes", n.Names),
+				n.Address, fmt.Sprintf("may be unable to commit as the leader: its synchronous_standby_names is %s, which lists itself or too few of the other nodes", n.Names),
 				"correct that setting there, or the cluster_name of the other servers",
 			})
 		}

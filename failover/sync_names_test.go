@@ -20,10 +20,10 @@ func TestNewLeaderDoesNotWaitForItselfWithAsyncDurability(t *testing.T) {
 		{leader: "ANY 1 (db2, db3)", own: "ANY 1 (db2, db3)", want: `ANY 1 ("db1", "db3")`},
 		{leader: "ANY 1 (db2, db3)", own: "ANY 1 (db1, db2)", want: `ANY 1 ("db1", "db3")`},
 		{leader: "db1, db2, db3", own: "db1, db2, db3", want: "db1, db2, db3"},
-		{leader: "db2", own: "db2, db3", want: "db2, db3"},
-		{leader: "2 (db2, db3)", own: "db2, db3", want: "db2, db3"},
-		{leader: "db1, db4", own: "db2, db3", want: "db2, db3"},
-		{leader: "", own: "db2, db3", want: "db2, db3"},
+		{leader: "db2", own: "db2, db3", want: "db2, db3", warns: true},
+		{leader: "2 (db2, db3)", own: "db2, db3", want: "db2, db3", warns: true},
+		{leader: "db3", own: "db2, db3", want: "db2, db3", warns: true},
+		{leader: "", own: "db2, db3", want: "db2, db3", warns: true},
 		{leader: "", own: "*", want: "*"},
 		{leader: "backup", own: "backup", want: "backup"},
 		{leader: "db2", own: "gone", want: "gone", warns: true},
@@ -35,14 +35,17 @@ func TestNewLeaderDoesNotWaitForItselfWithAsyncDurability(t *testing.T) {
 		}
 		n := &in.Nodes[1]
 		in.Nodes[0].Names, n.Names = c.leader, c.own
+		seen := Sync{Seen: true, Names: c.leader, Own: "db1"}
+		in.Sights = []Sight{{Leader: "n1:5432", Timeline: 2, Sync: seen}}
 		if warnings := fmt.Sprint(in.findWarnings()); strings.Contains(warnings, "unable to commit") != c.warns {
 			t.Errorf("%+v: warnings %s", c, warnings)
 		}
+		in.Sights = nil
 		in.setChange(Failover, Promotion, n.Address)
 		if got := in.syncStandbyNamesForNewLeader(n); got != c.own {
 			t.Errorf("%+v: %q, although the leader's value is unknown", c, got)
 		}
-		in.Decree.Change.Sync = Sync{Seen: true, Names: c.leader, Own: "db1"}
+		in.Decree.Change.Sync = seen
 		for range 2 { // the plan asks again after it has set the value
 			if n.Names = in.syncStandbyNamesForNewLeader(n); n.Names != c.want {
 				t.Errorf("%+v: got %q", c, n.Names)
