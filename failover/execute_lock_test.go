@@ -25,7 +25,11 @@ func TestServerIsDetachedOnlyIfNoLockWouldBlockItsPromotion(t *testing.T) {
 	var epoch uint64
 	for catalog, want := range map[string]bool{"pg_rewrite": true, "pg_operator": false} {
 		epoch++
-		conn, locker := open("SET lock_timeout = '1s'"), open("BEGIN; LOCK "+catalog)
+		timeout := "'1s'"
+		if want {
+			timeout = "0" // the step must end its own wait
+		}
+		conn, locker := open("SET lock_timeout = "+timeout), open("BEGIN; LOCK "+catalog)
 		err := detachFollower(pgtest.Soon(t), conn, epoch)
 		var detached bool
 		row := locker.QueryRow(pgtest.Soon(t), "SELECT strpos(pg_read_file('postgresql.auto.conf'), $1) > 0", pgops.UnreachableHostForEpoch(epoch))
