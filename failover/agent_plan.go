@@ -92,6 +92,9 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 		limit = 2 * in.Timeout // it may have diverged from a timeline before the latest
 	}
 	limit += min(n.restoreTime, slowRestoreTimeouts*in.Timeout)
+	if in.lacksOnlyItsSlot(n) && in.Now.Since(max(n.Began, n.Alone, in.Since)) >= limit {
+		return "the leader lacks the server's replication slot, or has invalidated it"
+	}
 	if stalled := in.Now.Since(max(n.lastProgress(), in.Since)); stalled >= limit {
 		return fmt.Sprintf("the server has not streamed from the leader for %v", stalled.Round(time.Second))
 	}

@@ -354,6 +354,8 @@ func (in *Input) findWarnings() (all []Concern) {
 				advice = "wait until its delay has passed; if its log then says that the leader has removed WAL, run lsnproxy rejoin on its host"
 			}
 			all = append(all, Concern{n.Address, fmt.Sprintf("not streaming timeline %d", in.Decree.Timeline), advice})
+		case in.lacksSlot(n) && !n.Delayed:
+			all = append(all, Concern{n.Address, "cannot stream, because the leader lacks its replication slot " + n.Slot + ", or has invalidated it", in.adviseOnRejoin(n, leader.Address)})
 		case in.inCluster(n) && in.seemsToStreamFromOutside(n):
 			all = append(all, Concern{
 				n.Address, "streams from " + n.Sender + ", but no node sends it WAL",

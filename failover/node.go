@@ -64,6 +64,7 @@ type Node struct {
 	archiveFailure string        // the file that it has failed to archive since; "" if there is none
 	archives       bool          // archive_mode is not off
 	LogicalSlots   []LogicalSlot // the valid, permanent logical replication slots
+	usableSlots    []string      // see usableSlotsQuery
 
 	// The following fields apply to followers.
 	Unread        bool             // the follower has not reached the end of its local WAL since it started

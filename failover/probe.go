@@ -373,7 +373,7 @@ var (
   WHERE state IS DISTINCT FROM 'backup' AND (application_name <> '` + servers.StreamName + `' OR flush_lsn IS NOT NULL)), '[]')::text,
  COALESCE((SELECT last_archived_wal FROM pg_stat_archiver), ''),
  COALESCE((SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > GREATEST(last_archived_time, pg_postmaster_start_time())), ''),
- current_setting('archive_mode') <> 'off', (` + LogicalSlotsQuery + `)
+ current_setting('archive_mode') <> 'off', (` + LogicalSlotsQuery + `), ARRAY(` + usableSlotsQuery + `)
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
 )
 
@@ -393,7 +393,8 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	var senders, slots string
-	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders, &n.Archived, &n.archiveFailure, &n.archives, &slots)
+	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders,
+		&n.Archived, &n.archiveFailure, &n.archives, &slots, &n.usableSlots)
 	if err != nil {
 		return err
 	}
