@@ -10,15 +10,14 @@ import (
 // is not replicated, but a base backup copies it. Without synchronous durability, only such a copy is corrected.
 func (in *Input) syncStandbyNamesForNewLeader(n *Node) string {
 	sync := in.latestSyncReplicationState(in.Decree.Change)
-	switch derived := deriveStandbyNames(sync, n); {
+	switch {
 	case in.Sync:
-		return derived
-	case in.wouldWaitForItself(n) && sync.Seen && sync.Names == "":
+	case !in.wouldWaitForItself(n):
+		return in.replaceOwnStandbyName(sync, n)
+	case sync.Seen && sync.Names == "":
 		return ""
-	case in.wouldWaitForItself(n), in.listsItselfInPlaceOfAStandby(n, derived):
-		return derived
 	}
-	return n.Names
+	return deriveStandbyNames(sync, n)
 }
 
 // deriveStandbyNames returns the former leader's list for n. The former leader is listed under the application_name
@@ -40,15 +39,20 @@ func (in *Input) wouldWaitForItself(n *Node) bool {
 	return containsFold(r.names, n.Name) && in.listsTooFewNodes(n.Names, n)
 }
 
-// listsItselfInPlaceOfAStandby reports whether n lists itself, and the derived list only adds to its other standbys.
-// Lists that differ in more than that may do so on purpose.
-func (in *Input) listsItselfInPlaceOfAStandby(n *Node, derivedNames string) bool {
+// replaceOwnStandbyName returns the list of n, with the former leader and its standbys in place of n's name. The other
+// standbys and their number stay, since the lists may differ on purpose. If the former leader listed itself too, or
+// the name is shared, that name is no sign of a copy.
+func (in *Input) replaceOwnStandbyName(sync Sync, n *Node) string {
 	own, _ := parseSyncStandbyNames(n.Names) // an empty list has no name
-	derived, _ := parseSyncStandbyNames(derivedNames)
+	former, _ := parseSyncStandbyNames(sync.Names)
 	shared := slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Address != n.Address && strings.EqualFold(o.Name, n.Name) })
-	adds := slices.ContainsFunc(derived.names, func(name string) bool { return !own.matchesStandbyName(name) })
-	drops := slices.ContainsFunc(own.names, func(name string) bool { return !strings.EqualFold(name, n.Name) && !containsFold(derived.names, name) })
-	return containsFold(own.names, n.Name) && !shared && adds && !drops && derived.count == own.count
+	missing := slices.DeleteFunc(append([]string{strings.ToLower(sync.Own)}, former.names...), own.matchesStandbyName)
+	i := slices.Index(own.names, strings.ToLower(n.Name))
+	if i < 0 || len(missing) == 0 || sync.Own == "" || former.matchesStandbyName(sync.Own) || shared {
+		return n.Names
+	}
+	own.names = slices.Insert(own.names, i, missing...)
+	return own.formatForNewLeader(n.Name, "")
 }
 
 // listsTooFewNodes reports whether the nodes other than leader cannot be all the standbys that names requires.
@@ -79,10 +83,9 @@ func (in *Input) warnOfFollowersStandbyNames(leader *Node) (all []Concern) {
 		if !in.isNowFollower(n) || n.Priority == NeverPromote || trial.syncStandbyNamesForNewLeader(n) != n.Names {
 			continue
 		}
-		r, _ := parseSyncStandbyNames(n.Names) // an empty list has no name
-		if in.listsTooFewNodes(n.Names, n) || containsFold(r.names, n.Name) && !r.matchesStandbyName(leader.Name) {
+		if in.listsTooFewNodes(n.Names, n) {
 			all = append(all, Concern{
-				n.Address, fmt.Sprintf("may be unable to commit as the leader: its synchronous_standby_names is %s, which lists itself or too few of the other nodes", n.Names),
+				n.Address, fmt.Sprintf("may be unable to commit as the leader: its synchronous_standby_names is %s, which lists too few of the other nodes", n.Names),
 				"correct that setting there, or the cluster_name of the other servers",
 			})
 		}
