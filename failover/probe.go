@@ -340,6 +340,11 @@ const checksPerTimeout = 30
 // restoreCondition is true while replay waits for restore_command. That has no wait event before PostgreSQL 15.
 const restoreCondition = `EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND COALESCE(wait_event = 'RestoreCommand', true))`
 
+// standbyCondition is true for a WAL sender that may confirm a commit. A proxy's WAL stream never reports a flush LSN,
+// nor does pg_basebackup without a slot.
+const standbyCondition = `state IS DISTINCT FROM 'backup' AND (flush_lsn IS NOT NULL OR application_name <> '` + servers.StreamName + `'
+ AND (application_name <> 'pg_basebackup' OR EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = pid)))`
+
 // A health check runs these two queries in order. If the first finds no WAL receiver, the LSNs from
 // the second are final.
 var (
@@ -370,7 +375,7 @@ var (
  COALESCE((SELECT json_agg(json_build_object('PID', pid, 'Name', application_name, 'Host', COALESCE(host(client_addr), ''),
   'Flushed', COALESCE(flush_lsn - '0/0', 0),
   'Replayed', COALESCE(replay_lsn - '0/0', 0),  'Sync', COALESCE(sync_state IN ('sync', 'quorum'), false))) FROM pg_stat_replication
-  WHERE state IS DISTINCT FROM 'backup' AND (application_name <> '` + servers.StreamName + `' OR flush_lsn IS NOT NULL)), '[]')::text,
+  WHERE ` + standbyCondition + `), '[]')::text,
  COALESCE((SELECT last_archived_wal FROM pg_stat_archiver), ''),
  COALESCE((SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > GREATEST(last_archived_time, pg_postmaster_start_time())), ''),
  current_setting('archive_mode') <> 'off', (` + LogicalSlotsQuery + `), ARRAY(` + usableSlotsQuery + `)

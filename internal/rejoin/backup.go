@@ -195,7 +195,8 @@ func (j *job) createNewDirs(dirs []string) (created []string, err error) {
 
 // runBaseBackup runs pg_basebackup. If walDir is not empty, pg_wal becomes a link to it.
 func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces []tablespace) error {
-	args := []string{"--pgdata=" + dir, "--checkpoint=fast", "--write-recovery-conf"}
+	// With a slot of its own, pg_basebackup reports a flush LSN, and so can become a synchronous standby.
+	args := []string{"--pgdata=" + dir, "--checkpoint=fast", "--write-recovery-conf", "--no-slot"}
 	if j.NoSync {
 		args = append(args, "--no-sync")
 	}

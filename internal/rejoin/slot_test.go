@@ -37,6 +37,9 @@ kill -STOP $!; until [ -e "$0" ]; do sleep 0.1; done; rm "$0"; kill -CONT $!; wa
 		pgtest.Eventually(t, "the slot advances", func() bool {
 			return query(t, s.leader, "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^(own|lsnproxy_rejoin)' AND restart_lsn > '"+begun+"'") == "1"
 		})
+		if got := query(t, s.leader, "SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid"); got != "0" {
+			t.Error("pg_basebackup has a slot, so it could become a synchronous standby")
+		}
 		must(t, os.WriteFile(fast, nil, 0o666))
 		must(t, <-done)
 	}
