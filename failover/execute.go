@@ -175,6 +175,7 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 			r.mark = end
 			return err
 		case DropSlot:
+			r.o.Log.Info("failover: "+s.Why, "node", s.Node, "slot", s.To)
 			_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", s.To)
 			return err
 		case ResumeReplay:
