@@ -281,7 +281,7 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
 	if err == nil && j.hasArchive {
 		if found := h.checkArchivedTimeline(ctx, j.leader.history.current(), BriefArchiveCheck); errors.Is(found, ErrForeignWAL) {
-			err = found
+			err = fmt.Errorf("%w, but first check that the source is not a former leader", found)
 		}
 	}
 	if err != nil {
