@@ -48,6 +48,7 @@ type situation struct {
 	lacksRoom    bool         // it found the disk full, while the server has WAL that is not archived
 	resumeFailed bool         // the server cannot start as the leader of its timeline again
 	stoppedByUs  bool         // the agent has stopped the server
+	shutDownAt   time.Time    // when it last began a shutdown for a switchover
 	repairedAt   time.Time    // when the agent last started or rejoined the server
 	resumedAt    [2]time.Time // the last two times that it started the server as the leader, the latest first
 }
@@ -112,6 +113,8 @@ func (s *situation) planForLeader() (action, string) {
 		return removeSignal, "a promotion can leave it behind"
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
+	case current && !s.order.ShutDown && !s.order.Maintenance && s.server.stopping && s.shutDownAt.After(s.serverChanged) && s.now.Sub(s.shutDownAt) >= 2*s.timeout:
+		return stopLeader, "its shutdown for a switchover has stalled, and a failover may need the server"
 	case s.server.starting: // it may not have looked for standby.signal yet
 	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown && !s.guard.Rival && !s.order.Bystander:
 		if s.server.hasStandbySignal {

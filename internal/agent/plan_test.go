@@ -33,6 +33,9 @@ func TestPlanRepair(t *testing.T) {
 	observe := func(s *situation) { s.active, s.order.Promote = false, false }
 	backlog := func(s *situation) { s.backlog.marked = true }
 	stoppedForBacklog := func(s *situation) { s.backlog.stoppedPID, s.lastPID = 7, 7 }
+	stuck := func(s *situation) {
+		s.server.stopping, s.stoppedByUs, s.shutDownAt = true, true, now.Add(-7*time.Second)
+	}
 	type changes []func(*situation)
 	for _, c := range []struct {
 		name    string
@@ -40,6 +43,9 @@ func TestPlanRepair(t *testing.T) {
 		want    action
 	}{
 		{"a healthy leader", nil, doNothing},
+		{"a shutdown that the switchover has given up", changes{stuck}, stopLeader},
+		{"a shutdown that it waits for", changes{stuck, func(s *situation) { s.order.ShutDown = true }}, doNothing},
+		{"an operator's shutdown", changes{stuck, func(s *situation) { s.shutDownAt = time.Time{} }}, doNothing},
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"a node was added", changes{func(s *situation) { s.others = []string{"n4:1"} }}, writeGuard},
 		{"not verified", changes{replaced, func(s *situation) { s.verified = false }}, verify},

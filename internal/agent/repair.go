@@ -193,7 +193,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs = true
 		return killServer(r.Data)
 	case shutDown:
-		s.stoppedByUs = true
+		s.stoppedByUs, s.shutDownAt = true, time.Now()
 		return r.shutDownLeader(ctx, &s.state)
 	}
 	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
@@ -247,18 +247,6 @@ func (a *agent) setProblem(text string) {
 // A fast shutdown would resume the server, and wait for followers that may be unreachable.
 func (a *agent) stopLeader(s *state) error {
 	return errors.Join(a.writeGuard(s), killServer(a.Data))
-}
-
-// shutDownLeader begins a fast shutdown for a switchover. It returns when the server has noticed.
-func (a *agent) shutDownLeader(ctx context.Context, s *state) error {
-	if err := a.writeGuard(s); err != nil {
-		return err
-	}
-	err := signalProcesses([]int{s.server.pid}, syscall.SIGINT)
-	for begun := time.Now(); err == nil && ctx.Err() == nil && isLockFileReady(a.Data) && time.Since(begun) < s.pollInterval(); {
-		time.Sleep(time.Millisecond)
-	}
-	return err
 }
 
 // runWhileLeaderIs calls f with the leader's address, which may be empty. It cancels f if a different

@@ -1,0 +1,30 @@
+package agent
+
+import (
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/failover"
+)
+
+func TestShutdownDoesNotWaitForAStalledStandby(t *testing.T) {
+	s := startSite(t, failover.Observe)
+	ctx, data := t.Context(), s.nodes[0].DataDir()
+	stalled, err := pgconn.Connect(ctx, "postgres://postgres@"+s.nodes[0].ServerAddr()+"/?sslmode=disable&replication=true&wal_sender_timeout=0")
+	must(t, err)
+	defer stalled.Close(ctx)
+	system, err := stalled.Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
+	must(t, err)
+	stalled.Exec(ctx, "START_REPLICATION "+string(system[0].Rows[0][2])) // the WAL is never read
+	eventually(t, "its socket is full", func() bool {
+		return s.succeeds(0, "SELECT pg_logical_emit_message(true, '', repeat('x', 1000000))") &&
+			s.succeeds(0, "SELECT 1 / (max(sent_lsn) - min(sent_lsn) > 16000000)::int FROM pg_stat_replication")
+	})
+	a := &agent{Options: Options{Data: data, Node: s.nodes[0].Addr(), Log: s.log}}
+	must(t, a.shutDownLeader(ctx, &state{server: readServerState(data), timeout: testTimeout}))
+	eventually(t, "the follower replays the shutdown checkpoint", func() bool {
+		at := readServerState(data).shutDownLSN
+		return at != 0 && s.succeeds(1, "SELECT 1 / (pg_last_wal_replay_lsn() > '"+at.String()+"')::int")
+	})
+}
