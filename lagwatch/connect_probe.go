@@ -20,7 +20,7 @@ import (
 //     refuses new connections but serves existing ones normally. Only a new connection detects the
 //     shutdown, which cannot finish until the proxy closes its connections.
 //   - It gives early warning of problems that would prevent the watcher from reconnecting, such as
-//     exhausted connection slots or a changed password.
+//     exhausted connection slots, a changed password or a new firewall rule.
 //   - It detects that the address leads to another server, even while the pools open no connections
 //     (see identity.go).
 
@@ -32,6 +32,7 @@ type connectProbe struct {
 	rejection atomic.Pointer[loginError] // set when a probe finds that the server rejects all new connections
 	// a test connection has logged in since the health check connection was opened
 	loginSucceeded atomic.Bool
+	unanswered     bool // the latest test connection failed without an error from the server; used only by the probe goroutine
 }
 
 // errSlotAvailable ends a monitor connection that occupies a WAL sender slot, once the server has
@@ -67,7 +68,7 @@ func (n *nodeMonitor) runTestConnectionLoop(ctx context.Context) {
 	}
 }
 
-// testNewConnection opens and closes one test connection. If the server refuses the login, it publishes
+// testNewConnection opens and closes one test connection. If that fails, it publishes
 // a warning or, if the server rejects all clients, makes the node's task disconnect.
 func (n *nodeMonitor) testNewConnection(ctx context.Context) {
 	verify := n.w.Verifier(n.id)
@@ -79,11 +80,14 @@ func (n *nodeMonitor) testNewConnection(ctx context.Context) {
 	}
 	err = wrapLoginError(err)
 	r := asLoginError(err)
-	if err != nil && r == nil {
-		return // an unreachable server is detected by the regular health checks
-	}
+	wasUnanswered := n.unanswered
+	n.unanswered = err != nil && r == nil
 	why := ""
 	switch {
+	case n.unanswered && (!wasUnanswered || ctx.Err() != nil):
+		return // the health checks will detect a server that has just failed
+	case n.unanswered:
+		why = "server answers on open connections, but new ones fail; check its firewall, load and postmaster: " + err.Error()
 	case r != nil && r.isServerRejectingAllClients():
 		n.rejection.Store(r) // makes the node's task close the monitor connection
 		return

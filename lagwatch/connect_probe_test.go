@@ -278,3 +278,19 @@ func TestFullServers(t *testing.T) {
 		})
 	}
 }
+
+func TestLeaderThatAcceptsNoNewConnectionGetsAWarning(t *testing.T) {
+	t.Parallel()
+	leader := pgtest.Start(t, pgcluster.Options{Faults: true}).Leader()
+	w := startWatcher(t, Options{}, leader)
+	w.awaitStates("leader 0: usable")
+	warns := func() bool {
+		w.Doubt(0)
+		return strings.Contains(w.board.View().Nodes[0].Detail, "new ones fail")
+	}
+	must(t, leader.Network().Refuse())
+	pgtest.Eventually(t, "there is a warning", warns)
+	w.awaitStates("leader 0: usable")
+	must(t, leader.Network().Heal())
+	pgtest.Eventually(t, "the warning ends", func() bool { return !warns() })
+}
