@@ -3,7 +3,10 @@ package failover
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // detectLeaderLoss returns false while both this proxy and a majority of the voters can reach the
@@ -103,8 +106,11 @@ func (in *Input) countVotersUnableToReachLeader(leader string) int {
 }
 
 // followerInContactWithLeader returns a follower that received a message from the leader recently,
-// or nil. Cascading followers do not count.
+// or nil. Cascading followers do not count. From a leader that is shutting down, only WAL counts: it
+// sends keepalives for as long as a logical consumer holds up the shutdown.
 func (in *Input) followerInContactWithLeader() *Node {
+	leader := in.nodeAt(in.Decree.Leader)
+	stopping := leader != nil && strings.Contains(leader.Failed, "SQLSTATE "+sqlstate.CannotConnectNow)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if !n.isReachable() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
@@ -116,7 +122,7 @@ func (in *Input) followerInContactWithLeader() *Node {
 		if n.Sender != in.Decree.Leader && in.findUpstreamFollower(n) != nil {
 			continue
 		}
-		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) {
+		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) && (!stopping || in.Now.Since(n.Still) < in.Timeout) {
 			return n
 		}
 	}

@@ -37,3 +37,19 @@ func TestFollowerWithAnUnlistedUpstream(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyWALProvesThatAStoppingLeaderIsAlive(t *testing.T) {
+	const stopping = "FATAL: the database system is shutting down (SQLSTATE 57P03)"
+	for _, c := range []struct {
+		failed              string
+		sendsWAL, inContact bool
+	}{{"timeout", false, true}, {stopping, true, true}, {stopping, false, false}} {
+		in := newAgentInput()
+		if in.Nodes[0].Failed = c.failed; c.sendsWAL {
+			in.Nodes[1].Still = in.Now
+		}
+		if got := in.followerInContactWithLeader() != nil; got != c.inContact {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
