@@ -272,11 +272,14 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 		return nil, fmt.Errorf("cannot follow the leader: it is on timeline %d, but the proxies have recorded timeline %d", found, r.LeaderTimeline)
 	}
 	// With a new slot, a running follower would overwrite its last WAL segment before that is compared.
-	if j.reserveAfterStop = control.isFollower() && h.isRunning(); !j.reserveAfterStop {
-		if err := j.leader.reserveWAL(ctx); err != nil {
-			j.close()
-			return nil, fmt.Errorf("cannot follow the leader: %w", err)
-		}
+	if j.reserveAfterStop = control.isFollower() && h.isRunning(); j.reserveAfterStop {
+		err = j.leader.checkRoomForSlot(ctx)
+	} else {
+		err = j.leader.reserveWAL(ctx)
+	}
+	if err != nil {
+		j.close()
+		return nil, fmt.Errorf("cannot follow the leader: %w", err)
 	}
 	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
 	if err == nil && j.hasArchive {

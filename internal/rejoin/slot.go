@@ -54,6 +54,17 @@ func (s *leaderConn) reserveWAL(ctx context.Context) error {
 	return nil
 }
 
+// checkRoomForSlot fails if reserveWAL would find no free slot, so that a running server is not stopped in vain.
+func (s *leaderConn) checkRoomForSlot(ctx context.Context) error {
+	var full bool
+	err := s.conn.QueryRow(ctx, `SELECT $1::text <> '' AND count(*) >= current_setting('max_replication_slots')::int
+ FROM pg_replication_slots WHERE slot_name <> $1`, s.slot).Scan(&full)
+	if full {
+		return fmt.Errorf("it has no room for replication slot %s: drop another, or raise max_replication_slots", s.slot)
+	}
+	return err
+}
+
 // renewLostSlot recreates the server's slot if the leader has invalidated it since reserveWAL. From PostgreSQL 18 on,
 // the server could not stream from it even after the archive has supplied the WAL.
 func (s *leaderConn) renewLostSlot(ctx context.Context) (lost bool, err error) {

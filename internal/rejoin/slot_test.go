@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
@@ -55,4 +56,20 @@ func TestSlotThatIsLostBeforeTheServerStreamsIsRecreated(t *testing.T) {
 		}
 		return err
 	}))
+}
+
+func TestFollowerIsNotStoppedIfTheLeaderHasNoFreeSlot(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	must(t, r.Follow(soon(t), ""))
+	query(t, s.leader, `SELECT count(pg_create_physical_replication_slot('other' || i))
+ FROM generate_series((SELECT count(*) + 1 FROM pg_replication_slots), current_setting('max_replication_slots')::int) AS i`)
+	must(t, r.Follow(soon(t), "")) // it has its slot
+	r.Slot = "missing"
+	if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), "max_replication_slots") {
+		t.Errorf("got %v", err)
+	}
+	if _, err := os.Stat(s.path("postmaster.pid")); err != nil {
+		t.Errorf("the server was stopped: %v", err)
+	}
 }
