@@ -243,12 +243,6 @@ func (a *agent) setProblem(text string) {
 	a.update(func(s *state) bool { s.problem = text; return false })
 }
 
-// stopLeader stops a server that must not accept writes, and guards it against a restart as a leader.
-// A fast shutdown would resume the server, and wait for followers that may be unreachable.
-func (a *agent) stopLeader(s *state) error {
-	return errors.Join(a.writeGuard(s), killServer(a.Data))
-}
-
 // runWhileLeaderIs calls f with the leader's address, which may be empty. It cancels f if a different
 // server becomes the leader, or if the server is suspended, since the repair must then be planned again.
 func (r *repairer) runWhileLeaderIs(ctx context.Context, leader string, f func(ctx context.Context, leader string) error) error {

@@ -151,7 +151,7 @@ func findAuxiliaryProcess(postmaster int, kind string) int {
 }
 
 // A client's title begins with its role, which can have any name. It also has "host(port)" or "[local]".
-var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter)(?:[ \x00][^(\[:]*)?$`)
+var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter|archiver)(?:[ \x00][^(\[:]*)?$`)
 
 func parseAuxiliaryTitle(title string) (kind string) {
 	if m := auxiliaryTitle.FindStringSubmatch(title); m != nil {

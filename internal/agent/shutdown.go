@@ -2,13 +2,36 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"regexp"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
+
+// stopLeader stops a server that must not accept writes, and guards it against a restart as a leader.
+// A fast shutdown would resume the server, and wait for followers that may be unreachable.
+func (a *agent) stopLeader(s *state) error {
+	err := a.writeGuard(s)
+	if s.isSuspended() && s.order.OtherLeader != "" { // the stop would end archive_command, which can leave a partial file
+		for begun := time.Now(); runsArchiveCommand(s.server.pid) && time.Since(begun) < s.timeout; {
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+	return errors.Join(err, killServer(a.Data))
+}
+
+// runsArchiveCommand reports whether the archiver has a child that has not exited. A suspended archiver reaps none.
+func runsArchiveCommand(postmaster int) bool {
+	isAlive := func(pid int) bool { return !strings.HasPrefix(readProcessStatus(pid, "State"), "Z") }
+	return slices.ContainsFunc(listChildren(postmaster), func(pid int) bool {
+		return parseAuxiliaryTitle(readProcessTitle(pid)) == "archiver" && slices.ContainsFunc(listChildren(pid), isAlive)
+	})
+}
 
 // shutDownLeader begins a fast shutdown for a switchover. It returns when the server has noticed.
 func (a *agent) shutDownLeader(ctx context.Context, s *state) error {

@@ -1,11 +1,15 @@
 package agent
 
 import (
+	"os"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestShutdownDoesNotWaitForAStalledStandby(t *testing.T) {
@@ -27,4 +31,21 @@ func TestShutdownDoesNotWaitForAStalledStandby(t *testing.T) {
 		at := readServerState(data).shutDownLSN
 		return at != 0 && s.succeeds(1, "SELECT 1 / (pg_last_wal_replay_lsn() > '"+at.String()+"')::int")
 	})
+}
+
+func TestReplacedLeaderFinishesItsArchiveCommand(t *testing.T) {
+	t.Parallel()
+	const command = "touch begun; until test -e go; do sleep 0.05; done; sleep 0.3; touch ended"
+	n := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"archive_mode": "on", "archive_command": command}}).Leader()
+	s, data := &site{t: t, nodes: []*pgcluster.Node{n}}, n.DataDir()
+	exists := func(name string) bool { _, err := os.Stat(data + "/" + name); return err == nil }
+	eventually(t, "the command runs", func() bool { return s.succeeds(0, "SELECT pg_switch_wal()") && exists("begun") })
+	fenced := &state{server: readServerState(data), timeout: time.Minute, suspendedAt: time.Now()}
+	fenced.order.OtherLeader = "other:5432"
+	must(t, suspendServer(fenced.server.dir))
+	must(t, n.WriteFile("go", nil))
+	must(t, (&agent{Options: Options{Data: data, Node: n.Addr()}}).stopLeader(fenced))
+	if !exists("ended") {
+		t.Error("the command was interrupted")
+	}
 }
