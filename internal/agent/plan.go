@@ -49,6 +49,7 @@ type situation struct {
 	resumeFailed bool         // the server cannot start as the leader of its timeline again
 	stoppedByUs  bool         // the agent has stopped the server
 	shutDownAt   time.Time    // when it last began a shutdown for a switchover
+	shutDownPID  int          // the postmaster of that shutdown
 	repairedAt   time.Time    // when the agent last started or rejoined the server
 	resumedAt    [2]time.Time // the last two times that it started the server as the leader, the latest first
 }
@@ -76,6 +77,8 @@ func planRepair(s *situation) (action, string) {
 		return verify, ""
 	case !s.verified:
 		return doNothing, ""
+	case s.mayHoldUpFailover():
+		return stopLeader, "its shutdown for a switchover has not ended, and a failover may need the server"
 	case s.server.writable:
 		return s.planForLeader()
 	case s.order.Resume != 0 && s.wantsToResume() && s.hasLease(s.now) && s.orderedAt.After(s.serverChanged):
@@ -89,6 +92,14 @@ func planRepair(s *situation) (action, string) {
 	default:
 		return s.holdIfAhead(s.planForFollower())
 	}
+}
+
+// mayHoldUpFailover reports whether the server is still shutting down for a switchover that has become a failover
+// without a target. It may wait for a standby or the archive, also after its shutdown checkpoint.
+func (s *situation) mayHoldUpFailover() bool {
+	o := &s.order
+	undecided := s.hasCurrentOrder(s.now) && !o.ShutDown && o.Fence == "" && o.OtherLeader == "" && o.Timeline == s.server.timeline
+	return undecided && !o.Maintenance && s.server.stopping && s.shutDownPID != 0 && s.server.pid == s.shutDownPID && s.now.Sub(s.shutDownAt) >= 2*s.timeout
 }
 
 // holdIfAhead leaves a follower that was ahead of the leader to an operator. Streaming may have replaced
@@ -113,8 +124,6 @@ func (s *situation) planForLeader() (action, string) {
 		return removeSignal, "a promotion can leave it behind"
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
-	case current && !s.order.ShutDown && !s.order.Maintenance && s.server.stopping && s.shutDownAt.After(s.serverChanged) && s.now.Sub(s.shutDownAt) >= 2*s.timeout:
-		return stopLeader, "its shutdown for a switchover has stalled, and a failover may need the server"
 	case s.server.starting: // it may not have looked for standby.signal yet
 	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown && !s.guard.Rival && !s.order.Bystander:
 		if s.server.hasStandbySignal {

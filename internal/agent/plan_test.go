@@ -35,6 +35,7 @@ func TestPlanRepair(t *testing.T) {
 	stoppedForBacklog := func(s *situation) { s.backlog.stoppedPID, s.lastPID = 7, 7 }
 	stuck := func(s *situation) {
 		s.server.stopping, s.stoppedByUs, s.shutDownAt = true, true, now.Add(-7*time.Second)
+		s.shutDownPID, s.order.Timeline = s.server.pid, 1
 	}
 	type changes []func(*situation)
 	for _, c := range []struct {
@@ -45,7 +46,10 @@ func TestPlanRepair(t *testing.T) {
 		{"a healthy leader", nil, doNothing},
 		{"a shutdown that the switchover has given up", changes{stuck}, stopLeader},
 		{"a shutdown that it waits for", changes{stuck, func(s *situation) { s.order.ShutDown = true }}, doNothing},
-		{"an operator's shutdown", changes{stuck, func(s *situation) { s.shutDownAt = time.Time{} }}, doNothing},
+		{"an operator's shutdown", changes{stuck, func(s *situation) { s.shutDownPID = 0 }}, doNothing},
+		{"given up after the shutdown checkpoint", changes{stuck, running}, stopLeader},
+		{"archiving during the promotion", changes{stuck, running, func(s *situation) { s.order.Fence = "chosen" }}, doNothing},
+		{"archiving after the promotion", changes{stuck, running, replaced}, rejoin},
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"a node was added", changes{func(s *situation) { s.others = []string{"n4:1"} }}, writeGuard},
 		{"not verified", changes{replaced, func(s *situation) { s.verified = false }}, verify},

@@ -193,7 +193,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs = true
 		return killServer(r.Data)
 	case shutDown:
-		s.stoppedByUs, s.shutDownAt = true, time.Now()
+		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, time.Now(), s.server.pid
 		return r.shutDownLeader(ctx, &s.state)
 	}
 	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]

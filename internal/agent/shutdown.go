@@ -17,20 +17,24 @@ import (
 // A fast shutdown would resume the server, and wait for followers that may be unreachable.
 func (a *agent) stopLeader(s *state) error {
 	err := a.writeGuard(s)
-	if s.isSuspended() && s.order.OtherLeader != "" { // the stop would end archive_command, which can leave a partial file
-		for begun := time.Now(); runsArchiveCommand(s.server.pid) && time.Since(begun) < s.timeout; {
-			time.Sleep(20 * time.Millisecond)
-		}
+	if s.server.stopping || s.order.OtherLeader != "" { // otherwise its lease could return during the wait
+		finishArchiveCommand(s.server.pid, s.timeout)
 	}
 	return errors.Join(err, killServer(a.Data))
 }
 
-// runsArchiveCommand reports whether the archiver has a child that has not exited. A suspended archiver reaps none.
-func runsArchiveCommand(postmaster int) bool {
-	isAlive := func(pid int) bool { return !strings.HasPrefix(readProcessStatus(pid, "State"), "Z") }
-	return slices.ContainsFunc(listChildren(postmaster), func(pid int) bool {
-		return parseAuxiliaryTitle(readProcessTitle(pid)) == "archiver" && slices.ContainsFunc(listChildren(pid), isAlive)
-	})
+// finishArchiveCommand suspends the archiver and waits for its command. An immediate shutdown would end
+// that command, which can leave a partial file in the archive.
+func finishArchiveCommand(postmaster int, limit time.Duration) {
+	runs := func(pid int) bool { return !strings.HasPrefix(readProcessStatus(pid, "State"), "Z") } // nothing reaps it
+	for _, pid := range listChildren(postmaster) {
+		if parseAuxiliaryTitle(readProcessTitle(pid)) != "archiver" || syscall.Kill(pid, syscall.SIGSTOP) != nil {
+			continue
+		}
+		for begun := time.Now(); slices.ContainsFunc(listChildren(pid), runs) && time.Since(begun) < limit; {
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
 }
 
 // shutDownLeader begins a fast shutdown for a switchover. It returns when the server has noticed.
