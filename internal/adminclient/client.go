@@ -120,5 +120,8 @@ func explainRequestError(host, defaultAddress string, err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
 		return fmt.Errorf("%s has stopped, or does not speak HTTP: if that is the port for clients, use the address of the key http instead (%s by default)", host, defaultAddress)
 	}
+	if errors.Is(err, context.DeadlineExceeded) && detail != nil && detail.Op == "Post" {
+		err = fmt.Errorf("%w; the command may still be in progress: see lsnproxy status", err)
+	}
 	return fmt.Errorf("no response from a proxy at %s: %w", host, err)
 }
