@@ -164,6 +164,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			"otherwise stop it and its agent before you start any follower, because its WAL can replace theirs")
 	} else if old := in.nodeAt(c.Old); old == nil || !old.Dead {
 		advice = append(advice, fmt.Sprintf("start %s, which then remains the leader", c.Old))
+		if in.Maintenance && old != nil && old.Agent {
+			advice = append(advice, "run lsnproxy maintenance off, so that its agent starts it")
+		}
 	}
 	advice = slices.Concat(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges(), in.adviseOnRestartedRivals())
 	if declare := in.adviseDeclaringDead(); declare != "" {
