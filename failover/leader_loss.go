@@ -122,7 +122,7 @@ func (in *Input) followerInContactWithLeader() *Node {
 		if n.Sender != in.Decree.Leader && in.findUpstreamFollower(n) != nil {
 			continue
 		}
-		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) && (!stopping || in.Now.Since(n.Still) < in.Timeout) {
+		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) && (!stopping || in.Now.Since(n.streamedAt) < in.Timeout) {
 			return n
 		}
 	}

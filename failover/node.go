@@ -76,6 +76,8 @@ type Node struct {
 	Heard         time.Duration    // age of the WAL receiver's last message; valid only while the receiver is connected
 	Sender        string           // host:port that the WAL receiver is connected to
 	senderSince   topology.Instant // when it was first seen to stream over that connection
+	streamed      lsn.LSN          // the receive LSN itself; at a segment switch, Received skips the padding that has yet to arrive
+	streamedAt    topology.Instant // when that last changed
 	Held          bool             // replay is paused
 	Conflicted    bool             // replay waits for a transaction on the follower
 	Restoring     bool             // replay waits for restore_command
@@ -171,6 +173,9 @@ func (n Node) After(was *Node) Node {
 	}
 	if n.senderSince = n.Seen; was.Streaming && n.Sender == was.Sender {
 		n.senderSince = was.senderSince
+	}
+	if n.streamedAt = n.Seen; n.streamed == was.streamed {
+		n.streamedAt = was.streamedAt
 	}
 	if n.Still == 0 || n.Received != was.Received {
 		n.Still = n.Seen

@@ -443,7 +443,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		return errAmbiguous // a failover would take this server for the restarted leader, and promote it
 	}
 	if n.Follower {
-		n.Received = max(n.Received, n.Replayed)
+		n.streamed, n.Received = n.Received, max(n.Received, n.Replayed)
 		p.correctTimeline(ctx, &n)
 	} else if mayBeCopy := p.r.o.MayBeLeaderCopy; mayBeCopy != nil && mayBeCopy(p.address, n.Identity.Run, n.Timeline) {
 		return errAmbiguous // its LSNs would make the leader look restored

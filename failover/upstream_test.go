@@ -46,7 +46,10 @@ func TestOnlyWALProvesThatAStoppingLeaderIsAlive(t *testing.T) {
 	}{{"timeout", false, true}, {stopping, true, true}, {stopping, false, false}} {
 		in := newAgentInput()
 		if in.Nodes[0].Failed = c.failed; c.sendsWAL {
-			in.Nodes[1].Still = in.Now
+			in.Nodes[1].Still = secondsAfterStart(1)
+			check := in.Nodes[1]
+			check.streamed++ // padding, which does not change Received
+			in.Nodes[1] = check.After(&in.Nodes[1])
 		}
 		if got := in.followerInContactWithLeader() != nil; got != c.inContact {
 			t.Errorf("%+v: got %v", c, got)
