@@ -219,5 +219,8 @@ func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (don
 		r.Log.Error(err.Error())
 		r.gap, err = err.Error()+"; restart the agent to clear this warning", nil
 	}
+	if err == nil && !waiting {
+		err = r.newRejoin("").MarkEarlierWAL(ctx, s.server.timeline)
+	}
 	return err == nil && !waiting, err
 }

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"os"
@@ -25,10 +26,12 @@ func listReadyFiles(walDir string) (names []string) {
 // does not flush the first mark, so a power cut can lose it.
 func (j *job) listUnmarkedSegments() map[string]uint64 {
 	segments, _ := listSegments(j.path("pg_wal"), j.segmentSize) // the rejoin fails on that later
-	maps.DeleteFunc(segments, func(name string, _ uint64) bool {
-		return j.hasArchiveStatus(name, ".ready") || j.hasArchiveStatus(name, ".done")
-	})
+	maps.DeleteFunc(segments, func(name string, _ uint64) bool { return !j.isUnmarked(name) })
 	return segments
+}
+
+func (h *localServer) isUnmarked(name string) bool {
+	return !h.hasArchiveStatus(name, ".ready") && !h.hasArchiveStatus(name, ".done")
 }
 
 func (h *localServer) hasArchiveStatus(name, suffix string) bool {
@@ -69,6 +72,25 @@ func (h *localServer) markCopiedWAL() error {
 	for _, f := range files {
 		if len(f.Name()) == pgops.SegmentNameLength && !h.hasArchiveStatus(f.Name(), ".done") {
 			err = errors.Join(err, h.markArchived(f.Name()))
+		}
+	}
+	return err
+}
+
+// MarkEarlierWAL is for the leader of the given timeline, once the earlier timelines' WAL is archived or kept. A WAL receiver
+// does not mark the segment in which it is stopped. PostgreSQL would archive that again, with other bytes after its last record.
+func (r *Rejoin) MarkEarlierWAL(ctx context.Context, timeline uint32) error {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return err
+	}
+	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+		return err
+	}
+	files, err := os.ReadDir(h.path("pg_wal"))
+	for _, f := range files {
+		if name := f.Name(); len(name) == pgops.SegmentNameLength && parseTimelineOfFile(name) < timeline && h.isUnmarked(name) {
+			err = errors.Join(err, h.markArchived(name))
 		}
 	}
 	return err
