@@ -65,14 +65,18 @@ func (s *leaderConn) checkRoomForSlot(ctx context.Context) error {
 	return err
 }
 
-// renewLostSlot recreates the server's slot if the leader has invalidated it since reserveWAL. From PostgreSQL 18 on,
-// the server could not stream from it even after the archive has supplied the WAL.
+// renewLostSlot recreates the server's slot if it was dropped or invalidated since reserveWAL. From PostgreSQL 18 on,
+// the server could not stream from an invalid one even after the archive has supplied the WAL.
 func (s *leaderConn) renewLostSlot(ctx context.Context) (lost bool, err error) {
-	err = s.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND wal_status = 'lost')", s.slot).Scan(&lost)
+	err = s.conn.QueryRow(ctx, `SELECT $1::text <> '' AND NOT EXISTS (
+ SELECT FROM pg_replication_slots WHERE slot_name = $1 AND wal_status IS DISTINCT FROM 'lost')`, s.slot).Scan(&lost)
 	if !lost {
 		return false, err
 	}
-	return true, s.reserveWAL(ctx)
+	created := s.slotCreated // the server may already depend on the slot
+	err = s.reserveWAL(ctx)
+	s.slotCreated = created
+	return true, err
 }
 
 // releaseWALWhile runs a base backup, and meanwhile lets the leader remove the WAL that has arrived in walDir. Otherwise

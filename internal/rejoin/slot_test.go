@@ -58,6 +58,19 @@ func TestSlotThatIsLostBeforeTheServerStreamsIsRecreated(t *testing.T) {
 	}))
 }
 
+func TestSlotThatIsDroppedBeforeTheServerStreamsIsRecreated(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	must(t, s.newRejoin().withJob(soon(t), func(j *job, ctx context.Context) error {
+		must(t, j.run(ctx))
+		query(t, s.leader, "SELECT pg_drop_replication_slot('own')")
+		_, err := j.leader.renewLostSlot(ctx)
+		return err
+	}))
+	if got := query(t, s.leader, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'own'"); got != "1" {
+		t.Error("the slot is missing")
+	}
+}
+
 func TestFollowerIsNotStoppedIfTheLeaderHasNoFreeSlot(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	r := s.newRejoin()
