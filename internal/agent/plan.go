@@ -94,12 +94,13 @@ func planRepair(s *situation) (action, string) {
 	}
 }
 
-// mayHoldUpFailover reports whether the server is still shutting down for a switchover that has become a failover
-// without a target. It may wait for a standby or the archive, also after its shutdown checkpoint.
+// mayHoldUpFailover reports whether the server is still shutting down for a switchover, while that leader change or a later
+// one finds no target. It may wait for a standby or the archive, also after its shutdown checkpoint.
 func (s *situation) mayHoldUpFailover() bool {
 	o := &s.order
-	undecided := s.hasCurrentOrder(s.now) && !o.ShutDown && o.Fence == "" && o.OtherLeader == "" && o.Timeline == s.server.timeline
-	return undecided && !o.Maintenance && s.server.stopping && s.shutDownPID != 0 && s.server.pid == s.shutDownPID && s.now.Sub(s.shutDownAt) >= 2*s.timeout
+	undecided := s.hasCurrentOrder(s.now) && !o.ShutDown && o.Fence == "" && o.OtherLeader == "" && o.Timeline >= s.server.timeline
+	overdue := s.now.Sub(s.shutDownAt) >= 2*s.timeout && s.now.Sub(s.repairedAt) >= s.timeout // a later change ends the rejoin
+	return undecided && overdue && !o.Maintenance && s.server.stopping && s.shutDownPID != 0 && s.server.pid == s.shutDownPID
 }
 
 // holdIfAhead leaves a follower that was ahead of the leader to an operator. Streaming may have replaced

@@ -49,6 +49,8 @@ func TestPlanRepair(t *testing.T) {
 		{"an operator's shutdown", changes{stuck, func(s *situation) { s.shutDownPID = 0 }}, doNothing},
 		{"given up after the shutdown checkpoint", changes{stuck, running}, stopLeader},
 		{"archiving during the promotion", changes{stuck, running, func(s *situation) { s.order.Fence = "chosen" }}, doNothing},
+		{"archiving during the next failover", changes{stuck, running, func(s *situation) { s.order.Timeline = 2 }}, stopLeader},
+		{"that change has just begun", changes{stuck, running, func(s *situation) { s.order.Timeline, s.repairedAt = 2, now }}, doNothing},
 		{"archiving after the promotion", changes{stuck, running, replaced}, rejoin},
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"a node was added", changes{func(s *situation) { s.others = []string{"n4:1"} }}, writeGuard},
