@@ -15,8 +15,10 @@ import (
 
 // stopLeader stops a server that must not accept writes, and guards it against a restart as a leader.
 // A fast shutdown would resume the server, and wait for followers that may be unreachable.
-func (a *agent) stopLeader(s *state) error {
-	err := a.writeGuard(s)
+func (a *agent) stopLeader(s *state) (err error) {
+	if s.server.writable { // otherwise shutDownLeader has written the guard, and the order may concern a later timeline
+		err = a.writeGuard(s)
+	}
 	if s.server.stopping || s.order.OtherLeader != "" { // otherwise its lease could return during the wait
 		finishArchiveCommand(s.server.pid, s.timeout)
 	}
