@@ -76,7 +76,7 @@ type Node struct {
 	Heard         time.Duration    // age of the WAL receiver's last message; valid only while the receiver is connected
 	Sender        string           // host:port that the WAL receiver is connected to
 	senderSince   topology.Instant // when it was first seen to stream over that connection
-	streamed      lsn.LSN          // the receive LSN itself; at a segment switch, Received skips the padding that has yet to arrive
+	streamed      lsn.LSN          // the WAL receiver's written_lsn; Received stands still while padding arrives, or a segment is sent again
 	streamedAt    topology.Instant // when that last changed
 	Held          bool             // replay is paused
 	Conflicted    bool             // replay waits for a transaction on the follower

@@ -349,7 +349,7 @@ const standbyCondition = `state IS DISTINCT FROM 'backup' AND (flush_lsn IS NOT 
 // the second are final.
 var (
 	receiverQuery = `SELECT r.pid IS NOT NULL AND r.status IS DISTINCT FROM 'connecting', r.status IS NOT DISTINCT FROM 'streaming',
- COALESCE(r.sender_host, ''), COALESCE(r.sender_port, 0), COALESCE(r.received_tli, 0),
+ COALESCE(r.sender_host, ''), COALESCE(r.sender_port, 0), COALESCE(r.received_tli, 0), COALESCE(r.written_lsn - '0/0', 0)::bigint,
  COALESCE(EXTRACT(EPOCH FROM clock_timestamp() - r.last_msg_receipt_time), 0)::float8,
  CASE WHEN pg_has_role('pg_read_all_settings', 'USAGE') THEN current_setting('primary_conninfo') ELSE '' END,
  current_setting('cluster_name'), current_setting('synchronous_standby_names'),
@@ -388,10 +388,10 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	defer cancel()
 	n := Node{Address: p.address, Seen: topology.Now(), Initialized: p.initialized, Checkpoint: p.checkpoint}
 	var senderPort int
-	var receiverTimeline, timeline, received, replayed, system int64
+	var receiverTimeline, timeline, streamed, received, replayed, system int64
 	var messageAge, receiverTimeout float64
 	var info, cluster string
-	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline,
+	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline, &streamed,
 		&messageAge, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
 		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.Conflicted, &n.Restoring, &n.limits)
 	if err != nil {
@@ -417,7 +417,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	}
 	n.System = uint64(system) // PostgreSQL returns the identifier as a signed bigint
 	n.Timeline = uint32(max(timeline, receiverTimeline))
-	n.Received, n.Replayed = lsn.LSN(received), lsn.LSN(replayed)
+	n.streamed, n.Received, n.Replayed = lsn.LSN(streamed), lsn.LSN(received), lsn.LSN(replayed)
 	n.Heard = time.Duration(messageAge * float64(time.Second))
 	n.ReceiverTimeout = time.Duration(receiverTimeout * float64(time.Second))
 	if senderPort == n.Port && isOwnAddress(n.Sender, n.Host) {
@@ -443,7 +443,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		return errAmbiguous // a failover would take this server for the restarted leader, and promote it
 	}
 	if n.Follower {
-		n.streamed, n.Received = n.Received, max(n.Received, n.Replayed)
+		n.Received = max(n.Received, n.Replayed)
 		p.correctTimeline(ctx, &n)
 	} else if mayBeCopy := p.r.o.MayBeLeaderCopy; mayBeCopy != nil && mayBeCopy(p.address, n.Identity.Run, n.Timeline) {
 		return errAmbiguous // its LSNs would make the leader look restored
