@@ -25,7 +25,7 @@ func (a *agent) stopLeader(s *state) (err error) {
 	return errors.Join(err, killServer(a.Data))
 }
 
-// finishArchiveCommand suspends the archiver and waits for its command. An immediate shutdown would end
+// finishArchiveCommand lets the archiver finish its command, but begin no other. An immediate shutdown would end
 // that command, which can leave a partial file in the archive.
 func finishArchiveCommand(postmaster int, limit time.Duration) {
 	runs := func(pid int) bool { return !strings.HasPrefix(readProcessStatus(pid, "State"), "Z") } // nothing reaps it
@@ -35,6 +35,9 @@ func finishArchiveCommand(postmaster int, limit time.Duration) {
 		}
 		for begun := time.Now(); slices.ContainsFunc(listChildren(pid), runs) && time.Since(begun) < limit; {
 			time.Sleep(20 * time.Millisecond)
+		}
+		if commands := listChildren(pid); len(commands) > 0 && !slices.ContainsFunc(commands, runs) {
+			_ = syscall.Kill(pid, syscall.SIGKILL) // inside system() it ignores SIGQUIT, and would begin the next file
 		}
 	}
 }
