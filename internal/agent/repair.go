@@ -51,7 +51,7 @@ func (a *agent) runRepairs(ctx context.Context) {
 		r.updateSituation(ctx)
 		s := &r.situation
 		next, why := planRepair(s)
-		if next == doNothing && s.problem != "" && (s.server.ready || !s.active) {
+		if next == doNothing && s.problem != "" && (s.server.ready && s.order.Rejoin == "" || !s.active) {
 			r.setProblem("")
 		}
 		if next == doNothing || s.now.Before(r.attempts[next].notBefore) {
