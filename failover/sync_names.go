@@ -39,19 +39,18 @@ func (in *Input) wouldWaitForItself(n *Node) bool {
 	return containsFold(r.names, n.Name) && in.listsTooFewNodes(n.Names, n)
 }
 
-// replaceOwnStandbyName returns the list of n, with the former leader and its standbys in place of n's name. The other
-// standbys and their number stay, since the lists may differ on purpose. If the former leader listed itself too, or
+// replaceOwnStandbyName returns the list of n, without n's name and with the former leader and its standbys at the end. The other
+// standbys keep their priority and number, since the lists may differ on purpose. If the former leader listed itself too, or
 // the name is shared, that name is no sign of a copy.
 func (in *Input) replaceOwnStandbyName(sync Sync, n *Node) string {
 	own, _ := parseSyncStandbyNames(n.Names) // an empty list has no name
 	former, _ := parseSyncStandbyNames(sync.Names)
 	shared := slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Address != n.Address && strings.EqualFold(o.Name, n.Name) })
 	missing := slices.DeleteFunc(append([]string{strings.ToLower(sync.Own)}, former.names...), own.matchesStandbyName)
-	i := slices.Index(own.names, strings.ToLower(n.Name))
-	if i < 0 || len(missing) == 0 || sync.Own == "" || former.matchesStandbyName(sync.Own) || shared {
+	if !containsFold(own.names, n.Name) || len(missing) == 0 || sync.Own == "" || former.matchesStandbyName(sync.Own) || shared {
 		return n.Names
 	}
-	own.names = slices.Insert(own.names, i, missing...)
+	own.names = append(own.names, missing...)
 	return own.formatForNewLeader(n.Name, "")
 }
 
