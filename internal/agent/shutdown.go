@@ -5,8 +5,6 @@ import (
 	"errors"
 	"maps"
 	"regexp"
-	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -25,19 +23,16 @@ func (a *agent) stopLeader(s *state) (err error) {
 	return errors.Join(err, killServer(a.Data))
 }
 
-// finishArchiveCommand lets the archiver finish its command, but begin no other. An immediate shutdown would end
-// that command, which can leave a partial file in the archive.
+// finishArchiveCommand lets the archiver finish its command. An immediate shutdown would end that command, which
+// can leave a partial file in the archive. After SIGTERM, the archiver marks that file and begins no other.
 func finishArchiveCommand(postmaster int, limit time.Duration) {
-	runs := func(pid int) bool { return !strings.HasPrefix(readProcessStatus(pid, "State"), "Z") } // nothing reaps it
 	for _, pid := range listChildren(postmaster) {
-		if parseAuxiliaryTitle(readProcessTitle(pid)) != "archiver" || syscall.Kill(pid, syscall.SIGSTOP) != nil {
+		if parseAuxiliaryTitle(readProcessTitle(pid)) != "archiver" || len(listChildren(pid)) == 0 {
 			continue
 		}
-		for begun := time.Now(); slices.ContainsFunc(listChildren(pid), runs) && time.Since(begun) < limit; {
-			time.Sleep(20 * time.Millisecond)
-		}
-		if commands := listChildren(pid); len(commands) > 0 && !slices.ContainsFunc(commands, runs) {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // inside system() it ignores SIGQUIT, and would begin the next file
+		busy := syscall.Kill(pid, syscall.SIGTERM) == nil && syscall.Kill(pid, syscall.SIGCONT) == nil
+		for begun := time.Now(); busy && time.Since(begun) < limit; time.Sleep(100 * time.Millisecond) { // the last pause is for the mark
+			busy = len(listChildren(pid)) > 0
 		}
 	}
 }

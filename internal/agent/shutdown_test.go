@@ -2,6 +2,7 @@ package agent
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -45,7 +46,7 @@ func TestReplacedLeaderFinishesItsArchiveCommand(t *testing.T) {
 	must(t, suspendServer(fenced.server.dir))
 	must(t, n.WriteFile("go", nil))
 	must(t, (&agent{Options: Options{Data: data, Node: n.Addr()}}).stopLeader(fenced))
-	if !exists("ended") {
-		t.Error("the command was interrupted")
+	if done, _ := filepath.Glob(data + "/pg_wal/archive_status/*.done"); !exists("ended") || len(done) != 1 {
+		t.Errorf("the command has ended: %v; marked as archived: %v", exists("ended"), done)
 	}
 }
