@@ -21,6 +21,18 @@ import (
 
 func (h *localServer) unarchivedDir() string { return filepath.Join(h.data+".unarchived", "pg_wal") }
 
+// locateArchivingServer returns nil unless the server archives only as the leader, with archive_mode on.
+func (r *Rejoin) locateArchivingServer(ctx context.Context) (*localServer, error) {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+		return nil, err
+	}
+	return h, nil
+}
+
 // holdsUnarchivedWALAsFollower reports whether the server runs as a follower, and has WAL from its time
 // as the leader that it will not archive.
 func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
@@ -38,11 +50,8 @@ func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
 	if !r.HasUnarchivedWAL() {
 		return nil
 	}
-	h, err := r.locateServer(ctx)
-	if err != nil {
-		return err
-	}
-	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+	h, err := r.locateArchivingServer(ctx)
+	if h == nil {
 		return err
 	}
 	return r.withLock(func() error {
@@ -205,11 +214,8 @@ func hasRoomForCopy(waiting int, free, segmentSize uint64) bool {
 // follow lastArchived for [Rejoin.ArchiveKeptWAL], if takeOver allows that for their timeline. It skips
 // the files in kept, and adds to it.
 func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32, kept map[string]bool, takeOver func(timeline uint32) bool) error {
-	h, err := r.locateServer(ctx)
-	if err != nil {
-		return err
-	}
-	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+	h, err := r.locateArchivingServer(ctx)
+	if h == nil {
 		return err
 	}
 	control, err := h.readControlData(ctx)

@@ -80,11 +80,8 @@ func (h *localServer) markCopiedWAL() error {
 // MarkEarlierWAL is for the leader of the given timeline, once the earlier timelines' WAL is archived or kept. A WAL receiver
 // does not mark the segment in which it is stopped. PostgreSQL would archive that again, with other bytes after its last record.
 func (r *Rejoin) MarkEarlierWAL(ctx context.Context, timeline uint32) error {
-	h, err := r.locateServer(ctx)
-	if err != nil {
-		return err
-	}
-	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+	h, err := r.locateArchivingServer(ctx)
+	if h == nil {
 		return err
 	}
 	files, err := os.ReadDir(h.path("pg_wal"))

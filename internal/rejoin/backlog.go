@@ -51,11 +51,8 @@ func (j *job) listWaitingFiles() (paths []string) {
 // CopyBacklog is for the former leader of the given timeline. It copies the segments that are not archived to
 // DATA.backlog, and returns how many it has added. It leaves the room that a rejoin needs, or returns ErrNoRoom.
 func (r *Rejoin) CopyBacklog(ctx context.Context, timeline uint32) (added int, err error) {
-	h, err := r.locateServer(ctx)
-	if err != nil {
-		return 0, err
-	}
-	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+	h, err := r.locateArchivingServer(ctx)
+	if h == nil {
 		return 0, err
 	}
 	err = r.withLock(func() error {

@@ -54,8 +54,8 @@ func (s *leaderConn) reserveWAL(ctx context.Context) error {
 	return nil
 }
 
-// checkRoomForSlot fails if reserveWAL would find no free slot, so that a running server is not stopped in vain.
-func (s *leaderConn) checkRoomForSlot(ctx context.Context) error {
+// checkFreeSlot fails if reserveWAL would find no free slot, so that a running server is not stopped in vain.
+func (s *leaderConn) checkFreeSlot(ctx context.Context) error {
 	var full bool
 	err := s.conn.QueryRow(ctx, `SELECT $1::text <> '' AND count(*) >= current_setting('max_replication_slots')::int
  FROM pg_replication_slots WHERE slot_name <> $1`, s.slot).Scan(&full)
