@@ -74,6 +74,14 @@ func (d directory) hasPostmaster(pid int) bool {
 
 func isProcessSuspended(pid int) bool { return strings.HasPrefix(readProcessStatus(pid, "State"), "T") }
 
+// isProcessIdle reports whether a process neither runs, nor waits for a disk or a child. It lists the children
+// twice, because one can begin or end while the state is read.
+func isProcessIdle(pid int) bool {
+	hadChild := len(listChildren(pid)) > 0
+	state := readProcessStatus(pid, "State")
+	return !hadChild && !strings.HasPrefix(state, "R") && !strings.HasPrefix(state, "D") && len(listChildren(pid)) == 0
+}
+
 // readProcessStatus returns a field of /proc/PID/status other than the first, or "" if the process has exited.
 func readProcessStatus(pid int, field string) string {
 	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")

@@ -27,12 +27,11 @@ func (a *agent) stopLeader(s *state) (err error) {
 // can leave a partial file in the archive. After SIGTERM, the archiver marks that file and begins no other.
 func finishArchiveCommand(postmaster int, limit time.Duration) {
 	for _, pid := range listChildren(postmaster) {
-		if parseAuxiliaryTitle(readProcessTitle(pid)) != "archiver" || len(listChildren(pid)) == 0 {
+		if parseAuxiliaryTitle(readProcessTitle(pid)) != "archiver" || syscall.Kill(pid, syscall.SIGTERM) != nil || syscall.Kill(pid, syscall.SIGCONT) != nil {
 			continue
 		}
-		busy := syscall.Kill(pid, syscall.SIGTERM) == nil && syscall.Kill(pid, syscall.SIGCONT) == nil
-		for begun := time.Now(); busy && time.Since(begun) < limit; time.Sleep(100 * time.Millisecond) { // the last pause is for the mark
-			busy = len(listChildren(pid)) > 0
+		for begun := time.Now(); !isProcessIdle(pid) && time.Since(begun) < limit; {
+			time.Sleep(10 * time.Millisecond)
 		}
 	}
 }
