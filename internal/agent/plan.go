@@ -95,10 +95,10 @@ func planRepair(s *situation) (action, string) {
 }
 
 // mayHoldUpFailover reports whether the server is still shutting down for a switchover, while that leader change or a later
-// one finds no target. It may wait for a standby or the archive, also after its shutdown checkpoint.
+// one finds no target, or has lost it. It may wait for a standby or the archive, also after its shutdown checkpoint.
 func (s *situation) mayHoldUpFailover() bool {
 	o := &s.order
-	undecided := s.hasCurrentOrder(s.now) && !o.ShutDown && o.Fence == "" && o.OtherLeader == "" && o.Timeline >= s.server.timeline
+	undecided := s.hasCurrentOrder(s.now) && !o.ShutDown && o.OtherLeader == "" && o.Timeline >= s.server.timeline
 	overdue := s.now.Sub(s.shutDownAt) >= 2*s.timeout && s.now.Sub(s.repairedAt) >= s.timeout // a later change ends the rejoin
 	return undecided && overdue && !o.Maintenance && s.server.stopping && s.shutDownPID != 0 && s.server.pid == s.shutDownPID
 }
