@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // n3 streams from an address that is not among the nodes, and has just had a message.
@@ -54,5 +56,19 @@ func TestOnlyWALProvesThatAStoppingLeaderIsAlive(t *testing.T) {
 		if got := in.followerInContactWithLeader() != nil; got != c.inContact {
 			t.Errorf("%+v: got %v", c, got)
 		}
+	}
+}
+
+func TestHealthCheckReadsHowMuchWasStreamed(t *testing.T) {
+	t.Parallel()
+	w := startCluster(t, fastOptions(), twoFollowers)
+	w.insertRows(0, 1)
+	before := w.mustQuery(0, "SELECT pg_current_wal_flush_lsn()")
+	w.awaitReceived(1)
+	p := w.probeFor(w.nodes[1].Addr())
+	must(t, p.awaitHealthCheck(soon(t), topology.Now()))
+	got := p.snapshot().streamed.String()
+	if w.mustQuery(0, "SELECT '"+got+"' BETWEEN '"+before+"'::pg_lsn AND pg_current_wal_flush_lsn()") != "true" {
+		t.Errorf("streamed %s, after the leader had flushed %s", got, before)
 	}
 }
