@@ -16,6 +16,7 @@ type switchoverRequest struct {
 	requested string // the target that the operator has named; "" for the best follower
 	epoch     uint64 // the leader epoch at the time of the request
 	leader    string
+	timeline  uint32
 	startedAt topology.Instant
 	reply     chan error // has capacity 1
 }
@@ -60,7 +61,7 @@ func (r *Runner) startSwitchover(a *switchoverRequest) {
 	case d.Leader == "" || len(d.Plan) > 0:
 		a.reply <- errors.New("a leader change is already in progress")
 	default:
-		a.epoch, a.leader, a.startedAt = d.Epoch, d.Leader, topology.Now()
+		a.epoch, a.leader, a.timeline, a.startedAt = d.Epoch, d.Leader, d.Timeline, topology.Now()
 		r.switchover = a
 	}
 }
@@ -85,6 +86,8 @@ func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
 		r.finishSwitchover(fmt.Errorf("the switchover did not start within %v: %s", r.o.Drain, r.why))
 	case d.Epoch == a.epoch || d.Leader == "" || d.Change != nil:
 		// The switchover has not begun or is still in progress.
+	case d.Leader == a.leader && d.Timeline != a.timeline:
+		r.finishSwitchover(fmt.Errorf("%s has stopped and was promoted again, on timeline %d; the proxy's log says why", d.Leader, d.Timeline))
 	case d.Leader == a.leader:
 		r.finishSwitchover(fmt.Errorf("%s is still the leader: %s", d.Leader, r.outcome))
 	case a.requested != "" && d.Leader != a.requested:
