@@ -50,7 +50,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	} else if err := h.checkDestinations(nil, true); err != nil {
 		return err
 	}
-	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx))
+	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx), h.checkRecoveryEndCommand(ctx))
 }
 
 // CheckRestart fails if the server could not be started again, because the program postgres is missing, has
@@ -69,6 +69,22 @@ func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 		return errors.New("archive_command must not depend on standby.signal, which the agent keeps on the leader too")
 	}
 	return err
+}
+
+var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:\s|$)`)
+
+// checkRecoveryEndCommand only looks for the command's program, because running it could change anything.
+func (h *localServer) checkRecoveryEndCommand(ctx context.Context) error {
+	command, err := h.readSetting(ctx, "recovery_end_command")
+	m := plainFirstWord.FindStringSubmatch(command)
+	if m == nil {
+		return err
+	}
+	const find = `cd "$1" && found=$(command -v "$2") && case $found in */*) test -x "$found";; esac`
+	if _, err := h.runProgramWithEnv(ctx, h.Env, "/bin/sh", "-c", find, "sh", h.data, m[1]); err != nil {
+		return fmt.Errorf("recovery_end_command cannot run %s, so a promotion would stop the server", m[1])
+	}
+	return nil
 }
 
 // checkFollowerSettings fails for a setting that a leader ignores, but that keeps it from being a follower.

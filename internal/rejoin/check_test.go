@@ -24,6 +24,11 @@ func TestCheckHostNoticesWhatALeaderIgnores(t *testing.T) {
 	expect("", "")
 	expect("hot_standby = off", "set hot_standby = on")
 	expect("archive_mode = on\narchive_command = 'test -e standby.signal || cp %p /archive'", "must not depend on standby.signal")
+	for command, want := range map[string]string{
+		"rm -f x": "", "if true; then :; fi": "", "A=1 /bin/sh x": "", "/missing %r": "cannot run", "missing": "cannot run", "./PG_VERSION": "cannot run",
+	} {
+		expect("recovery_end_command = '"+command+"'", want)
+	}
 	if mustValue(r.locateServer(soon(t))).major < 16 {
 		expect("promote_trigger_file = 'trigger'", "")
 		must(t, os.WriteFile(filepath.Join(s.node.DataDir(), "trigger"), nil, 0o600))
