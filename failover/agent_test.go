@@ -310,6 +310,22 @@ func TestUpstreamUnderAnotherAddressIsFoundAmongEqualNames(t *testing.T) {
 	}
 }
 
+func TestAgentsLearnOfALostTarget(t *testing.T) {
+	for _, c := range []struct {
+		failed string
+		asked  int64
+		want   bool
+	}{{"", 0, false}, {"refused", 0, true}, {"refused", 7, false}} {
+		in := newAgentInput()
+		in.setChange(Switchover, Promotion, "n2:5432")
+		in.Now += topology.Instant(2 * in.Timeout)
+		in.Nodes[1].Failed, in.Requests = c.failed, PromotionRequests{Known: true, Run: c.asked}
+		if got := in.buildAgentResponse(&in.Nodes[0], agentproto.Request{}, 0).TargetLost; got != c.want {
+			t.Errorf("%+v: %v", c, got)
+		}
+	}
+}
+
 func TestServerThatAcceptsWritesDuringAFailoverIsNoCandidate(t *testing.T) {
 	in := newAgentInput()
 	in.setChange(Failover, Promotion, "n2:5432")

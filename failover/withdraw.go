@@ -41,7 +41,7 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 		return Step{}, false
 	case restarted:
 		why = "restarted during its promotion"
-	case !target.isReachable() && in.Now.Since(target.Seen) >= in.Timeout:
+	case in.isTargetLost(target):
 		why = "stopped responding before its promotion"
 	case target.Refused[PromoteNode] != "":
 		why = "refused promotion: " + target.Refused[PromoteNode]
@@ -60,6 +60,11 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 		return Step{}, false
 	}
 	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, c.withoutTarget(), "choosing again, because %s %s", target.Address, why), true
+}
+
+// isTargetLost reports whether the target has stopped responding before its promotion.
+func (in *Input) isTargetLost(target *Node) bool {
+	return target != nil && !target.isReachable() && in.Now.Since(target.Seen) >= in.Timeout && in.isTargetProvablyUnpromoted(target)
 }
 
 // hasRestartedSinceRequest reports whether the target is the server that may have accepted a

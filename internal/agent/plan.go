@@ -98,7 +98,7 @@ func planRepair(s *situation) (action, string) {
 // one finds no target, or has lost it. It may wait for a standby or the archive, also after its shutdown checkpoint.
 func (s *situation) mayHoldUpFailover() bool {
 	o := &s.order
-	undecided := s.hasCurrentOrder(s.now) && !o.ShutDown && o.OtherLeader == "" && o.Timeline >= s.server.timeline
+	undecided := s.hasCurrentOrder(s.now) && !o.ShutDown && (o.Fence == "" || o.TargetLost) && o.OtherLeader == "" && o.Timeline >= s.server.timeline
 	overdue := s.now.Sub(s.shutDownAt) >= 2*s.timeout && s.now.Sub(s.repairedAt) >= s.timeout // a later change ends the rejoin
 	return undecided && overdue && !o.Maintenance && s.server.stopping && s.shutDownPID != 0 && s.server.pid == s.shutDownPID
 }
@@ -213,7 +213,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case s.server.isRestoring:
 		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
 	case !s.server.hasStandbySignal:
-		return needPerson, "the follower has no standby.signal; create that file, or start the server yourself"
+		return needPerson, "the follower has no standby.signal; correct any error in its log, and then create that file, or start the server yourself"
 	case hasLeader && s.hasGuard && !s.mustUndoStop():
 		return s.planForReplacedLeader()
 	case s.refused && hasLeader:

@@ -97,6 +97,8 @@ type Response struct {
 	Restored bool `json:"restored,omitempty"`
 	// Bystander is set during a leader change, unless the server is its former leader or its target.
 	Bystander bool `json:"bystander,omitempty"`
+	// TargetLost is set if the chosen follower has failed before its promotion, so that another server may take its place.
+	TargetLost bool `json:"target_lost,omitempty"`
 	// Resume, if not 0, answers Request.Resume: the server may start as the leader if it still has its
 	// WAL up to this LSN.
 	Resume lsn.LSN `json:"resume,omitempty"`
