@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
@@ -21,8 +22,8 @@ var (
 
 // isStuckOnLock reports whether a client waits for a lock, while the server receives no WAL that could release it.
 func isStuckOnLock(postmaster int) (stuck bool) {
-	for _, child := range listChildren(postmaster) {
-		title := readProcessTitle(child)
+	for _, child := range pgproc.ListChildren(postmaster) {
+		title := pgproc.ReadTitle(child)
 		if streamingReceiverTitle.MatchString(title) {
 			return false
 		}

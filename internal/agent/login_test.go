@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
 // openSession runs statements on a connection to the first node, which stays open.
@@ -31,8 +32,8 @@ func TestLeaderOutlastsALockedCatalogAndACrashDuringIt(t *testing.T) {
 	s.awaitGuard(0)
 	s.openSession("BEGIN; LOCK pg_authid; SELECT pg_switch_wal()")
 	eventually(t, "the follower has the lock", func() bool {
-		return !s.succeeds(1, "SELECT") && slices.ContainsFunc(listChildren(readServerState(s.nodes[1].DataDir()).pid), func(pid int) bool {
-			return waitingClientTitle.MatchString(readProcessTitle(pid))
+		return !s.succeeds(1, "SELECT") && slices.ContainsFunc(pgproc.ListChildren(readServerState(s.nodes[1].DataDir()).pid), func(pid int) bool {
+			return waitingClientTitle.MatchString(pgproc.ReadTitle(pid))
 		})
 	})
 	if isStuckOnLock(readServerState(s.nodes[1].DataDir()).pid) {

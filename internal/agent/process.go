@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
 // directory identifies a data directory. The path is not enough, because a container can have another
@@ -59,12 +61,7 @@ func (d directory) isServerProcess(pid int) bool {
 // isOrphan reports whether a server process has outlived its postmaster. postmaster.pid cannot show that,
 // because it has another number for a postmaster in its own PID namespace.
 func (d directory) isOrphan(pid int) bool {
-	return !d.hasPostmaster(pid) && strings.HasPrefix(readProcessTitle(pid), "postgres: ")
-}
-
-func readProcessTitle(pid int) string {
-	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if there is no such process
-	return string(title)
+	return !d.hasPostmaster(pid) && strings.HasPrefix(pgproc.ReadTitle(pid), "postgres: ")
 }
 
 func (d directory) hasPostmaster(pid int) bool {
@@ -77,9 +74,9 @@ func isProcessSuspended(pid int) bool { return strings.HasPrefix(readProcessStat
 // isProcessIdle reports whether a process neither runs, nor waits for a disk or a child. It lists the children
 // twice, because one can begin or end while the state is read.
 func isProcessIdle(pid int) bool {
-	hadChild := len(listChildren(pid)) > 0
+	hadChild := len(pgproc.ListChildren(pid)) > 0
 	state := readProcessStatus(pid, "State")
-	return !hadChild && !strings.HasPrefix(state, "R") && !strings.HasPrefix(state, "D") && len(listChildren(pid)) == 0
+	return !hadChild && !strings.HasPrefix(state, "R") && !strings.HasPrefix(state, "D") && len(pgproc.ListChildren(pid)) == 0
 }
 
 // readProcessStatus returns a field of /proc/PID/status other than the first, or "" if the process has exited.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"syscall"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
 // resumeLeader starts the server as the leader of its timeline again, under the lease that came with
@@ -61,7 +63,7 @@ func (r *repairer) recoverInPlace(ctx context.Context) bool {
 		if !crashed && startup == first && writer != 0 && readControlFile(r.Data).state == controlInArchiveRecovery {
 			crashed = syscall.Kill(writer, syscall.SIGQUIT) == nil
 		}
-		if startup != 0 && len(listChildren(startup)) == 0 && !(crashed && startup == first) {
+		if startup != 0 && len(pgproc.ListChildren(startup)) == 0 && !(crashed && startup == first) {
 			active = time.Now()
 		} else if time.Since(active) > r.situation.timeout/3 {
 			return false // restore_command hangs, has made the recovery fail, or has hidden the crash from it

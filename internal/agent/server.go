@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -126,21 +126,11 @@ func isRecoveringFromCrash(postmaster int) bool {
 	return !has("walwriter") && (has("startup") || has("background writer"))
 }
 
-// listChildren returns the child processes of a process, oldest first.
-func listChildren(pid int) (all []int) {
-	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid)) // empty if the process has exited
-	for field := range strings.FieldsSeq(string(children)) {
-		child, _ := strconv.Atoi(field) // the kernel writes only numbers
-		all = append(all, child)
-	}
-	return all
-}
-
 // findAuxiliaryProcess returns the ID of the postmaster's process of the given kind, or 0. The search
 // ends at the WAL writer, which starts last, so that it skips most clients.
 func findAuxiliaryProcess(postmaster int, kind string) int {
-	for _, child := range listChildren(postmaster) {
-		switch parseAuxiliaryTitle(readProcessTitle(child)) {
+	for _, child := range pgproc.ListChildren(postmaster) {
+		switch pgproc.ParseAuxiliaryTitle(pgproc.ReadTitle(child)) {
 		case kind:
 			return child
 		case "walwriter":
@@ -148,16 +138,6 @@ func findAuxiliaryProcess(postmaster int, kind string) int {
 		}
 	}
 	return 0
-}
-
-// A client's title begins with its role, which can have any name. It also has "host(port)" or "[local]".
-var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter|archiver)(?:[ \x00][^(\[:]*)?$`)
-
-func parseAuxiliaryTitle(title string) (kind string) {
-	if m := auxiliaryTitle.FindStringSubmatch(title); m != nil {
-		return m[1]
-	}
-	return ""
 }
 
 // readEnvironment returns the environment variables with which a process was started, or nil.

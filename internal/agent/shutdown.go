@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -24,15 +25,11 @@ func (a *agent) stopLeader(s *state) (err error) {
 }
 
 // finishArchiveCommand lets the archiver finish its command. An immediate shutdown would end that command, which
-// can leave a partial file in the archive. After SIGTERM, the archiver marks that file and begins no other.
+// can leave a partial file in the archive.
 func finishArchiveCommand(postmaster int, limit time.Duration) {
-	for _, pid := range listChildren(postmaster) {
-		if parseAuxiliaryTitle(readProcessTitle(pid)) != "archiver" || syscall.Kill(pid, syscall.SIGTERM) != nil || syscall.Kill(pid, syscall.SIGCONT) != nil {
-			continue
-		}
-		for begun := time.Now(); !isProcessIdle(pid) && time.Since(begun) < limit; {
-			time.Sleep(10 * time.Millisecond)
-		}
+	archiver := pgproc.StopArchiver(postmaster)
+	for begun := time.Now(); archiver != 0 && !isProcessIdle(archiver) && time.Since(begun) < limit; {
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 
@@ -73,7 +70,7 @@ func (a *agent) endStalledSenders(ctx context.Context, senders map[int]lsn.LSN) 
 // findLaggingSenders returns the LSNs, by process ID, of the physical WAL senders that have sent less than another.
 func findLaggingSenders(postmaster int) map[int]lsn.LSN {
 	senders, furthest := map[int]lsn.LSN{}, lsn.LSN(0)
-	for _, pid := range listChildren(postmaster) {
+	for _, pid := range pgproc.ListChildren(postmaster) {
 		senders[pid] = readSentLSN(pid)
 		furthest = max(furthest, senders[pid])
 	}
@@ -85,7 +82,7 @@ var senderTitle = regexp.MustCompile(`^postgres: (?:.*: )?walsender .* streaming
 
 // readSentLSN returns how much a physical WAL sender has sent, or 0 for another process.
 func readSentLSN(pid int) (sent lsn.LSN) {
-	if m := senderTitle.FindStringSubmatch(readProcessTitle(pid)); m != nil {
+	if m := senderTitle.FindStringSubmatch(pgproc.ReadTitle(pid)); m != nil {
 		sent, _ = lsn.Parse(m[1]) // the server wrote it
 	}
 	return sent

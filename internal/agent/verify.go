@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -112,7 +113,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	// A backend's title names its role. That rules out a local backend that merely has the same
 	// process ID as the one on another host.
-	if !identifyDirectory(a.Data).isServerProcess(pid) || !strings.Contains(readProcessTitle(pid), " "+conn.Config().User+" ") {
+	if !identifyDirectory(a.Data).isServerProcess(pid) || !strings.Contains(pgproc.ReadTitle(pid), " "+conn.Config().User+" ") {
 		if err := conn.Ping(ctx); err != nil {
 			return err // the backend has ended
 		}

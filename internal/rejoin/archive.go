@@ -36,7 +36,7 @@ func (r *Rejoin) locateArchivingServer(ctx context.Context) (*localServer, error
 // holdsUnarchivedWALAsFollower reports whether the server runs as a follower, and has WAL from its time
 // as the leader that it will not archive.
 func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
-	if !h.isRunning() || len(listReadyFiles(h.path("pg_wal"))) == 0 {
+	if !h.isRunning() || !h.HasUnarchivedWAL() {
 		return false
 	}
 	mode, _ := h.readSetting(ctx, "archive_mode") // the caller has read both before

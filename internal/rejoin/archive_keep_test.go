@@ -157,3 +157,24 @@ func TestReplacingAServerNeedsItsBacklogKept(t *testing.T) {
 		t.Error("the backlog is gone")
 	}
 }
+
+func TestRejoinKeepsTheBranchSegmentOutOfTheArchive(t *testing.T) {
+	t.Parallel()
+	for _, stoppedByHand := range []bool{false, true} {
+		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "touch ../../archived-%f"})
+		old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		u.insert(old, "last")
+		u.awaitRows(next, old)
+		u.promote(next)
+		r, segment := u.newRejoin(old, next), query(t, old, "SELECT pg_walfile_name(pg_current_wal_lsn())")
+		eventually(t, "there is no backlog", func() bool { return !r.HasUnarchivedWAL() })
+		if stoppedByHand {
+			must(t, old.Stop(pgcluster.Fast))
+		}
+		u.rejoin(r, old, next, "pg_rewind")
+		must(t, r.ArchiveKeptWAL(soon(t)))
+		if _, err := os.Stat(old.DataDir() + "/../../archived-" + segment); (err == nil) != stoppedByHand {
+			t.Errorf("stopped by hand: %v; %s in the archive: %v", stoppedByHand, segment, err)
+		}
+	}
+}

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
 // PostgreSQL's programs only check that the process named in postmaster.pid exists. After a reboot
@@ -98,6 +100,8 @@ func (h *localServer) signalAndWait(ctx context.Context, signal syscall.Signal) 
 	if pid == 0 || ctx.Err() != nil {
 		return nil
 	}
+	// A fast shutdown would archive a former leader's last segment. A follower that restores it replays past the branch point.
+	archiverStopped := signal == syscall.SIGINT && !h.HasUnarchivedWAL() && pgproc.StopArchiver(pid) != 0
 	if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("could not stop the server: %w", err)
 	}
@@ -107,16 +111,15 @@ func (h *localServer) signalAndWait(ctx context.Context, signal syscall.Signal) 
 			return !isServerProcess(pid, h.data)
 		}
 		lookedAt = time.Now()
-		return h.waitsOnlyForStandbys(ctx)
+		// A standby that does not respond would keep it running for wal_sender_timeout.
+		return h.hasShutdownCheckpoint(ctx) && (archiverStopped || !h.HasUnarchivedWAL())
 	})
 	return nil
 }
 
-// waitsOnlyForStandbys reports whether a leader has written its shutdown checkpoint and archived its
-// WAL. A standby that does not respond would keep it running for wal_sender_timeout.
-func (h *localServer) waitsOnlyForStandbys(ctx context.Context) bool {
+func (h *localServer) hasShutdownCheckpoint(ctx context.Context) bool {
 	control, err := h.readControlData(ctx)
-	return err == nil && control.state == "shut down" && len(listReadyFiles(h.path("pg_wal"))) == 0
+	return err == nil && control.state == "shut down"
 }
 
 // waitWhileArchiving repeats waitFor for as long as the archiver makes progress. Ending the archiver

@@ -1,0 +1,49 @@
+// Package pgproc finds the processes of a local PostgreSQL server in /proc.
+package pgproc
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// ListChildren returns the child processes of a process, oldest first.
+func ListChildren(pid int) (all []int) {
+	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid)) // empty if the process has exited
+	for field := range strings.FieldsSeq(string(children)) {
+		child, _ := strconv.Atoi(field) // the kernel writes only numbers
+		all = append(all, child)
+	}
+	return all
+}
+
+// ReadTitle returns the title of a process.
+func ReadTitle(pid int) string {
+	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if there is no such process
+	return string(title)
+}
+
+// A client's title begins with its role, which can have any name. It also has "host(port)" or "[local]".
+var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter|archiver)(?:[ \x00][^(\[:]*)?$`)
+
+// ParseAuxiliaryTitle returns the kind of auxiliary process that has the title, or "".
+func ParseAuxiliaryTitle(title string) (kind string) {
+	if m := auxiliaryTitle.FindStringSubmatch(title); m != nil {
+		return m[1]
+	}
+	return ""
+}
+
+// StopArchiver is for a server that is about to be stopped. Its archiver, even a suspended one, finishes
+// its current file and begins no other. The result is that process, or 0 if there is none.
+func StopArchiver(postmaster int) int {
+	for _, pid := range ListChildren(postmaster) {
+		if ParseAuxiliaryTitle(ReadTitle(pid)) == "archiver" && syscall.Kill(pid, syscall.SIGTERM) == nil && syscall.Kill(pid, syscall.SIGCONT) == nil {
+			return pid
+		}
+	}
+	return 0
+}
