@@ -66,11 +66,11 @@ func (in *Input) newHistoryEntry() election.Failover {
 		OldLeaderUnseen: in.Decree.Timeline != c.Timeline && c.Trigger != Switchover && !c.EndIsFinal,
 	}
 	if n := in.nodeAt(in.Decree.Leader); n != nil && n.Switched != 0 {
-		f.Branch = n.Switched
+		f.Branch = n.leftTimelineAt(c.Timeline)
 		// Compute the lost WAL again, because the LSN at which the new timeline began may have been
 		// unknown when the new leader was recorded.
 		if f.Timeline != f.From {
-			f.LostAtMost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), n.Switched)
+			f.LostAtMost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), f.Branch)
 		}
 	} else if c.Trigger == Observed && f.Timeline != f.From {
 		f.Unplaced = true // the node's LSN before its promotion is unknown

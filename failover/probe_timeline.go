@@ -75,6 +75,17 @@ func isTransient(err error) bool {
 	return err != nil
 }
 
+// leftTimelineAt returns where the leader's history leaves the given timeline, or else Switched. The two differ
+// if the server was promoted twice in one leader change.
+func (n *Node) leftTimelineAt(timeline uint32) lsn.LSN {
+	for _, a := range n.History.Ancestors {
+		if a.Timeline == timeline {
+			return a.End
+		}
+	}
+	return n.Switched
+}
+
 // setHistory sets the node's timeline history, and what follows from it.
 func (n *Node) setHistory(h lsn.History, queried bool) {
 	n.History, n.Switched = lsn.History{Timeline: n.Timeline, Ancestors: h.Ancestors}, 0

@@ -97,7 +97,7 @@ func (in *Input) publishLeader(n *Node) Step {
 	}
 	c.Phase, c.Promoted = Repoint, in.Wall
 	if n.Switched != 0 {
-		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), n.Switched)
+		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), n.leftTimelineAt(c.Timeline))
 	}
 	return in.newLeaderRecordStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }

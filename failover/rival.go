@@ -230,7 +230,7 @@ func (in *Input) planAdoptExternalLeader() Step {
 	if leader.Address == c.Old && leader.Timeline == c.Timeline {
 		c.Trigger = Returned
 	} else if leader.Switched != 0 {
-		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.Switched)
+		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.leftTimelineAt(c.Timeline))
 	}
 	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
 }

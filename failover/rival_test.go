@@ -364,6 +364,15 @@ func TestAgentsMayNotDiscardWhatOnlyTheFormerLeaderKnew(t *testing.T) {
 	}
 }
 
+func TestLeaderChangeWithTwoPromotionsRecordsTheFirstBranch(t *testing.T) {
+	in := newAgentInput()
+	in.Decree.Timeline, in.Decree.Change = 3, &Change{Trigger: Failover, Timeline: 1, Position: 1000, End: 1500}
+	in.nodeAt(in.Decree.Leader).setHistory(lsn.History{Ancestors: []lsn.Switch{{Timeline: 1, End: 1000}, {Timeline: 2, End: 1048}}}, true)
+	if f := in.newHistoryEntry(); f.Branch != 1000 || f.LostAtMost != 500 {
+		t.Errorf("%+v", f)
+	}
+}
+
 func TestAgentsMayNotDiscardWhatTheNewLeaderSeemedToHave(t *testing.T) {
 	for _, c := range []struct {
 		trigger        Trigger
