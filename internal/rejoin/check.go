@@ -71,16 +71,16 @@ func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 	return err
 }
 
-var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:\s|$)`)
+var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>]|$)`)
 
 // checkRecoveryEndCommand only looks for the command's program, because running it could change anything.
 func (h *localServer) checkRecoveryEndCommand(ctx context.Context) error {
 	command, err := h.readSetting(ctx, "recovery_end_command")
 	m := plainFirstWord.FindStringSubmatch(command)
-	if m == nil {
+	if m == nil || strings.Contains(command, "||") {
 		return err
 	}
-	const find = `cd "$1" && found=$(command -v "$2") && case $found in */*) test -x "$found";; esac`
+	const find = `cd "$1" && found=$(command -v "$2") && case $found in */*) test -f "$found" && test -x "$found";; esac`
 	if _, err := h.runProgramWithEnv(ctx, h.Env, "/bin/sh", "-c", find, "sh", h.data, m[1]); err != nil {
 		return fmt.Errorf("recovery_end_command cannot run %s, so a promotion would stop the server", m[1])
 	}

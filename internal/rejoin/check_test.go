@@ -26,6 +26,7 @@ func TestCheckHostNoticesWhatALeaderIgnores(t *testing.T) {
 	expect("archive_mode = on\narchive_command = 'test -e standby.signal || cp %p /archive'", "must not depend on standby.signal")
 	for command, want := range map[string]string{
 		"rm -f x": "", "if true; then :; fi": "", "A=1 /bin/sh x": "", "/missing %r": "cannot run", "missing": "cannot run", "./PG_VERSION": "cannot run",
+		"/missing || true": "", "/missing>log": "cannot run", "/bin": "cannot run",
 	} {
 		expect("recovery_end_command = '"+command+"'", want)
 	}
