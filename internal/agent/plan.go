@@ -213,7 +213,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case s.server.isRestoring:
 		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
 	case !s.server.hasStandbySignal:
-		return needPerson, "the follower has no standby.signal; correct any error in its log, and then create that file, or start the server yourself"
+		return needPerson, `the follower has no standby.signal; create that file, or after a failed promotion see "Limits" in docs/agent.md`
 	case hasLeader && s.hasGuard && !s.mustUndoStop():
 		return s.planForReplacedLeader()
 	case s.refused && hasLeader:
