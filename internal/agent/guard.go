@@ -48,6 +48,8 @@ type guard struct {
 	// Dormant is set if only guardTarget exists, so that the server recovers as the leader. As a follower,
 	// it would replace its WAL with another server's from the archive.
 	Dormant bool `json:"dormant,omitempty"`
+	// ShutDownPID tells a restarted agent which postmaster is shutting down for a switchover.
+	ShutDownPID int `json:"shut_down_pid,omitempty"`
 
 	isLink bool
 }
@@ -77,6 +79,9 @@ func (s *state) buildGuard(was guard) guard {
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
 	g.Restored = s.order.Restored || was.Restored && !s.order.Coordinator
+	if s.order.ShutDown || was.ShutDownPID == s.server.pid {
+		g.ShutDownPID = s.server.pid
+	}
 	switch {
 	case s.order.RulesOutLeading():
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline

@@ -78,6 +78,9 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	s.state, r.situationChanged = r.snapshot()
 	s.now = time.Now()
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
+	if s.shutDownPID == 0 && s.server.stopping && s.guard.ShutDownPID == s.server.pid {
+		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
+	}
 	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
 	if s.hasGuard && !s.server.writable {
 		s.backlog.marked = job.HasUnarchivedWAL()

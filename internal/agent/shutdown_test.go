@@ -50,3 +50,17 @@ func TestReplacedLeaderFinishesItsArchiveCommand(t *testing.T) {
 		t.Errorf("the command has ended: %v; marked as archived: %v", exists("ended"), done)
 	}
 }
+
+func TestRestartedAgentKnowsOfASwitchoversShutdown(t *testing.T) {
+	for _, switchover := range []bool{false, true} {
+		a := &agent{Options: Options{Data: t.TempDir(), Node: "n1:5432"}}
+		s := state{timeout: time.Second, server: serverState{pid: 7, stopping: true}}
+		a.state = s
+		s.order.ShutDown = switchover
+		must(t, a.writeGuard(&s))
+		r := repairer{agent: a}
+		if r.updateSituation(t.Context()); (r.situation.shutDownPID == 7) != switchover {
+			t.Errorf("switchover: %v; postmaster: %d", switchover, r.situation.shutDownPID)
+		}
+	}
+}
