@@ -229,6 +229,9 @@ func TestMissingPrivileges(t *testing.T) {
 		s := w.Status()
 		return s.Forecast.Blocked && strings.Contains(s.Forecast.Remedy, "GRANT EXECUTE ON FUNCTION pg_promote") && len(s.Concerns) == 1
 	})
+	if err := w.Switchover(soon(t), ""); err == nil || !strings.Contains(err.Error(), "failover.user cannot promote") {
+		t.Errorf("the switchover was not refused in advance: %v", err)
+	}
 	must(t, w.nodes[0].Kill())
 	w.awaitBlocked("permission denied for function pg_promote")
 	must(t, w.nodes[0].Start(soon(t)))

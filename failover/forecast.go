@@ -149,6 +149,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return fmt.Sprintf("repair the fence hook, which is retried; or make sure that %s is stopped, and run SELECT pg_promote() on %s", c.Old, c.Target)
 	case c.Phase == Promotion:
 		if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
+			if n := in.nodeAt(c.Target); n != nil && n.Follower {
+				grants = append(grants, "if no server accepts writes, first run SELECT pg_promote() on "+c.Target+" as a superuser")
+			}
 			return strings.Join(grants, "; ")
 		}
 		if n := in.nodeAt(c.Target); n != nil && n.isReachable() && c.isTargetBehind(n) {

@@ -42,6 +42,9 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 		if err := errors.Join(r.checkReadOnlyLogin(ctx, leader), r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, needsNames)); err != nil {
 			return err
 		}
+		if err := r.checkMayPromote(ctx, target); err != nil {
+			return err
+		}
 		if in.Sync && names != "" {
 			if err := r.presetSyncStandbyNames(ctx, target, names); err != nil {
 				return err
@@ -75,6 +78,20 @@ func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node, needsNames b
 	_, refusesLogin := errors.AsType[*pgconn.ConnectError](err)
 	if isTimeout(err) || n.Follower && (refusesLogin || isDiskFull(err)) || needsNames && err != nil {
 		return fmt.Errorf("%s cannot change its settings: %w", n.Address, err)
+	}
+	return nil
+}
+
+// checkMayPromote fails if the role may not promote the target. Once the leader is shut down, no server accepts a GRANT.
+func (r *Runner) checkMayPromote(ctx context.Context, target *Node) error {
+	ctx, cancel := context.WithTimeout(ctx, maxReloadWait)
+	defer cancel()
+	missing, err := r.missingPrivileges(ctx, target.Address)
+	if err != nil {
+		return fmt.Errorf("could not check the privileges on %s: %w", target.Address, err)
+	}
+	if why := missing[PromoteNode]; why != "" {
+		return fmt.Errorf("failover.user cannot promote %s: %s", target.Address, why)
 	}
 	return nil
 }

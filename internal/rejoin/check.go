@@ -71,7 +71,7 @@ func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 	return err
 }
 
-var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>]|$)`)
+var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>&]|$)`)
 
 // checkRecoveryEndCommand only looks for the command's program, because running it could change anything.
 func (h *localServer) checkRecoveryEndCommand(ctx context.Context) error {
