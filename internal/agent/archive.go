@@ -31,12 +31,14 @@ type archiver struct {
 
 	kept   map[string]bool // the files that the agent has kept as the leader of keptOn
 	keptOn uint32
+
+	runningAt map[uint32]time.Time // when each timeline's former leader was last known to be archiving
 }
 
 // runArchiver decides which WAL this agent archives, and copies it to DATA.unarchived. That must go on
 // while archive_command fails or hangs, so runArchiveCommands has its own goroutine.
 func (a *agent) runArchiver(ctx context.Context) {
-	r := archiver{agent: a}
+	r := archiver{agent: a, runningAt: map[uint32]time.Time{}}
 	a.repeatArchiveStep(ctx, func(s *state) error {
 		if a.newRejoin("").IsBusy() {
 			r.report(0) // a rejoin may have finished a timeline, and the host may be shut down soon
@@ -197,18 +199,27 @@ func (r *archiver) keepCopiedBacklog(ctx context.Context, timeline uint32) error
 	return err
 }
 
+// awaitsPredecessor reports whether the former leader of a timeline archives its WAL, or may yet do so.
+// Its agent reports nothing between the end of a shutdown and the rejoin.
+func (r *archiver) awaitsPredecessor(s *state, timeline uint32, now time.Time) bool {
+	if slices.Contains(s.order.Predecessors.Running, timeline) {
+		r.runningAt[timeline] = now
+	}
+	return now.Sub(r.runningAt[timeline]) < 2*s.timeout || now.Sub(s.serverChanged) < predecessorTimeouts*s.timeout
+}
+
 // takeOver keeps the WAL after the given segment that no former leader archives. It returns false
 // while one of them is at work or may yet return, and while there is no room for the rest.
 func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (done bool, err error) {
 	if complete == "" {
 		return true, nil // the server led before it had this agent
 	}
-	p, waiting := s.order.Predecessors, false
+	waiting := false
 	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, r.keptFiles(s.server.timeline), func(timeline uint32) bool {
-		if slices.Contains(p.Done, timeline) {
+		if slices.Contains(s.order.Predecessors.Done, timeline) {
 			return false
 		}
-		wait := slices.Contains(p.Running, timeline) || time.Since(s.serverChanged) < predecessorTimeouts*s.timeout
+		wait := r.awaitsPredecessor(s, timeline, time.Now())
 		waiting = waiting || wait
 		return !wait
 	})

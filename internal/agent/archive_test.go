@@ -71,3 +71,17 @@ func TestHasHandedOver(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaderWaitsWhileItsPredecessorBeginsToRejoin(t *testing.T) {
+	r, s := archiver{runningAt: map[uint32]time.Time{}}, state{timeout: 3 * time.Second, serverChanged: time.Now()}
+	for _, c := range []struct {
+		seconds time.Duration
+		running []uint32
+		want    bool
+	}{{14, nil, true}, {16, []uint32{2}, false}, {30, []uint32{1}, true}, {32, nil, true}, {37, nil, false}} {
+		s.order.Predecessors.Running = c.running
+		if got := r.awaitsPredecessor(&s, 1, s.serverChanged.Add(c.seconds*time.Second)); got != c.want {
+			t.Errorf("%+v: %v", c, got)
+		}
+	}
+}
