@@ -51,7 +51,11 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 			if failures = append(failures, err); len(failures) == maxArchiveFailures {
 				break
 			}
-			rand.Shuffle(len(rest), func(a, b int) { rest[a], rest[b] = rest[b], rest[a] }) // so that each attempt reaches other files
+			if len(failures) == 1 {
+				slices.Reverse(rest) // if the archive refuses files that it has, it most likely lacks the newest
+			} else {
+				rand.Shuffle(len(rest), func(a, b int) { rest[a], rest[b] = rest[b], rest[a] }) // so that each attempt reaches other files
+			}
 		} else if err := errors.Join(os.RemoveAll(filepath.Join(dir, "archive_status", name+".ready")), os.RemoveAll(filepath.Join(dir, name))); err != nil {
 			return err
 		}

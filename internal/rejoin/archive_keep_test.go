@@ -3,6 +3,7 @@ package rejoin
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -176,5 +177,19 @@ func TestRejoinKeepsTheBranchSegmentOutOfTheArchive(t *testing.T) {
 		if _, err := os.Stat(old.DataDir() + "/../../archived-" + segment); (err == nil) != stoppedByHand {
 			t.Errorf("stopped by hand: %v; %s in the archive: %v", stoppedByHand, segment, err)
 		}
+	}
+}
+
+func TestRefusedDuplicatesDoNotHoldUpNewerWAL(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "test %f -ge 1200"})
+	r := u.newRejoin(u.cluster.Nodes()[1], u.cluster.Nodes()[0])
+	dir := (&localServer{data: r.Data}).unarchivedDir()
+	must(t, os.MkdirAll(dir+"/archive_status", 0o777))
+	for n := 1000; n < 1205; n++ {
+		must(t, errors.Join(os.WriteFile(fmt.Sprintf("%s/%d", dir, n), nil, 0o666), os.WriteFile(fmt.Sprintf("%s/archive_status/%d.ready", dir, n), nil, 0o666)))
+	}
+	if err := r.ArchiveKeptWAL(soon(t)); err == nil || len(listReadyFiles(dir)) != 200 {
+		t.Errorf("%d files are left after one attempt: %v", len(listReadyFiles(dir)), err)
 	}
 }
