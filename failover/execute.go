@@ -54,10 +54,10 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		p.recordTimeout()
 	}
 	if err != nil && ctx.Err() == nil && r.hooks.hasFallbackHook(s.Do) {
-		if s.Do == PromoteNode {
-			r.requests.Known = false // a hook can take effect at any later time, even if it fails
-		}
 		err = r.hooks.runFallbackHook(ctx, r.newHookEvent(s, in), err)
+		if s.Do == PromoteNode { // a hook can take effect at any later time, even if it fails
+			r.requests.Known, r.requests.hookEnded = false, cmp.Or(r.requests.hookEnded, topology.Now())
+		}
 		if err != nil && s.Do == ReadOnly {
 			p.recordFailedAction(RunFenceHook, firstLine(err))
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // planPromotion promotes the chosen follower, and publishes it as the leader once it is on a new
@@ -37,7 +38,7 @@ func (in *Input) planPromotion() Step {
 		return in.restoreOldLeader(c.Old + " has restarted as the leader of its timeline")
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[PromoteNode] != "" && in.Requests.Run == 0 && in.isOldLeaderBack(): // otherwise the error may have come after the request
+	case n.Refused[PromoteNode] != "" && !in.mayFailedRequestPromote() && in.isOldLeaderBack():
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
@@ -105,7 +106,7 @@ func (in *Input) publishLeader(n *Node) Step {
 // finishLeaderChange completes a leader change: it repoints the followers, adds the change to the
 // history, and removes it from the leader record.
 func (in *Input) finishLeaderChange() Step {
-	if s, ok := in.planRepoint(0); ok {
+	if s, ok := in.planRepoint(0); ok && !in.isRepointingOverdue() {
 		return s
 	}
 	if n := in.nodeAt(in.Decree.Leader); !in.Recorded && n != nil && n.isReachable() && n.Asked {
@@ -115,6 +116,13 @@ func (in *Input) finishLeaderChange() Step {
 		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "recording the change in the failover history"}
 	}
 	return in.newLeaderRecordStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s is the leader on timeline %d", in.Decree.Leader, in.Decree.Timeline)
+}
+
+// isRepointingOverdue reports whether failed attempts have held up the leader change, and so all rejoins, for long
+// enough. With a slow hook, one follower's refusal expires during the attempt on another. Routine steps go on trying.
+func (in *Input) isRepointingOverdue() bool {
+	waited := time.Duration(in.Wall-in.Decree.Change.Promoted) * time.Millisecond
+	return waited.Abs() > in.Timeout && slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Refused[RepointNode] != "" })
 }
 
 // planRoutineMaintenance returns the next routine step while no change is in progress: repointing a follower,

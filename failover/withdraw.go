@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // The choice of a target can be withdrawn only if the target is not promoted and no request to
@@ -21,6 +22,8 @@ type PromotionRequests struct {
 	Known bool
 	// Run is the start time of the server that may have accepted a request, or 0 if none may have.
 	Run int64
+
+	hookEnded topology.Instant // when the promote hook first ended, or 0
 }
 
 // planWithdrawal returns a Step that withdraws the choice of a target that has refused promotion,
@@ -60,6 +63,15 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 		return Step{}, false
 	}
 	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, c.withoutTarget(), "choosing again, because %s %s", target.Address, why), true
+}
+
+// failedHookTimeouts is how many times Timeout a promote hook that has failed is given to take effect.
+const failedHookTimeouts = 3
+
+// mayFailedRequestPromote reports whether an error may have come after the target was signaled. Nothing proves the
+// opposite for a hook, but without a limit a broken one would keep a healthy former leader from accepting writes.
+func (in *Input) mayFailedRequestPromote() bool {
+	return in.Requests.Run != 0 || in.Requests.hookEnded != 0 && in.Now.Since(in.Requests.hookEnded) < failedHookTimeouts*in.Timeout
 }
 
 // isTargetLost reports whether the target has stopped responding before its promotion.
