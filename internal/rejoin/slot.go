@@ -54,7 +54,8 @@ func (s *leaderConn) reserveWAL(ctx context.Context) error {
 	return nil
 }
 
-// checkFreeSlot fails if reserveWAL would find no free slot, so that a running server is not stopped in vain.
+// checkFreeSlot fails if the server needs a new replication slot and the leader has reached max_replication_slots.
+// A running server is then not stopped for a rejoin that would fail.
 func (s *leaderConn) checkFreeSlot(ctx context.Context) error {
 	var full bool
 	err := s.conn.QueryRow(ctx, `SELECT $1::text <> '' AND count(*) >= current_setting('max_replication_slots')::int
