@@ -70,7 +70,7 @@ func (in *Input) newHistoryEntry() election.Failover {
 		// Compute the lost WAL again, because the LSN at which the new timeline began may have been
 		// unknown when the new leader was recorded.
 		if f.Timeline != f.From {
-			f.LostAtMost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), f.Branch)
+			f.LostAtMost = in.countLostBytes(c, n)
 		}
 	} else if c.Trigger == Observed && f.Timeline != f.From {
 		f.Unplaced = true // the node's LSN before its promotion is unknown
@@ -79,6 +79,11 @@ func (in *Input) newHistoryEntry() election.Failover {
 		f.Expected = c.Position
 	}
 	return f
+}
+
+// countLostBytes returns how much of the former leader's known WAL the new leader lacks.
+func (in *Input) countLostBytes(c *Change, leader *Node) uint64 {
+	return bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.leftTimelineAt(c.Timeline))
 }
 
 // reviseLostWAL returns the history entry with the loss as it is known now. A proxy may have reported

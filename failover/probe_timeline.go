@@ -78,12 +78,20 @@ func isTransient(err error) bool {
 // leftTimelineAt returns where the leader's history leaves the given timeline, or else Switched. The two differ
 // if the server was promoted twice in one leader change.
 func (n *Node) leftTimelineAt(timeline uint32) lsn.LSN {
-	for _, a := range n.History.Ancestors {
-		if a.Timeline == timeline {
-			return a.End
-		}
+	if end, ok := n.findAncestorEnd(timeline); ok {
+		return end
 	}
 	return n.Switched
+}
+
+// findAncestorEnd returns where a timeline ends in the node's history, or false if it is no known ancestor.
+func (n *Node) findAncestorEnd(timeline uint32) (lsn.LSN, bool) {
+	for _, a := range n.History.Ancestors {
+		if a.Timeline == timeline {
+			return a.End, true
+		}
+	}
+	return 0, false
 }
 
 // setHistory sets the node's timeline history, and what follows from it.

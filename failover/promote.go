@@ -98,7 +98,7 @@ func (in *Input) publishLeader(n *Node) Step {
 	}
 	c.Phase, c.Promoted = Repoint, in.Wall
 	if n.Switched != 0 {
-		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), n.leftTimelineAt(c.Timeline))
+		c.Lost = in.countLostBytes(&c, n)
 	}
 	return in.newLeaderRecordStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }

@@ -56,11 +56,11 @@ func (in *Input) hasLeaderAnsweredSince(since topology.Instant) bool {
 // findBranch returns the LSN at which the rival's history leaves the recorded timeline. It returns
 // false if that history is unknown, or does not include the recorded timeline.
 func (in *Input) findBranch(rival *Node) (lsn.LSN, bool) {
-	i := slices.IndexFunc(rival.History.Ancestors, func(s lsn.Switch) bool { return s.Timeline == in.Decree.Timeline })
-	if i < 0 || in.hasConflictingHistory(rival) {
+	end, ok := rival.findAncestorEnd(in.Decree.Timeline)
+	if !ok || in.hasConflictingHistory(rival) {
 		return 0, false
 	}
-	return rival.History.Ancestors[i].End, true
+	return end, true
 }
 
 // hasConflictingHistory reports whether n is known to use the number of one of the recorded or former
@@ -230,7 +230,7 @@ func (in *Input) planAdoptExternalLeader() Step {
 	if leader.Address == c.Old && leader.Timeline == c.Timeline {
 		c.Trigger = Returned
 	} else if leader.Switched != 0 {
-		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.leftTimelineAt(c.Timeline))
+		c.Lost = in.countLostBytes(&c, leader)
 	}
 	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
 }
