@@ -151,12 +151,9 @@ func (l lagLimits) describeExceededLimit(g lag, divisor uint64) (why string, mea
 	return "", true
 }
 
-// isExceededOnlyByAssumption reports whether a follower would be within the limits if the leader had
+// allowKnownLag reports whether a follower would be within the limits if the leader had
 // written nothing since its LSN was last known.
-func (l lagLimits) isExceededOnlyByAssumption(g lag) bool {
-	if g.assumed == 0 {
-		return false
-	}
+func (l lagLimits) allowKnownLag(g lag) bool {
 	g.time, g.assumed = g.time-g.assumed, 0
 	why, _ := l.describeExceededLimit(g, 1)
 	return why == ""

@@ -96,6 +96,23 @@ func TestLagWhileLeaderIsUnobserved(t *testing.T) {
 	}
 }
 
+// Logins depend on LagAssumed, so news of the leader must not clear it before the follower is usable again.
+func TestLagStaysAssumedDuringTheStablePeriod(t *testing.T) {
+	c := newFakeCluster(t, 2, lagLimits{time: 10 * time.Second, leaderTimeout: 2 * time.Second, stablePeriod: time.Second})
+	for range 2 {
+		c.sampleLeader(0, 1, 100)
+		c.sampleFollower(1, 1, 100)
+	}
+	c.failNodeWith(0, failure{silentAt: ms})
+	c.now += 20_000 * ms
+	for _, upstream := range []string{"", "n0"} {
+		c.sampleStreaming(1, upstream, 110)
+		if n := c.board.View().Nodes[1]; n.State != topology.Lagging || !n.LagAssumed {
+			t.Errorf("streaming from %q: the follower is %v, assumed: %v", upstream, n.State, n.LagAssumed)
+		}
+	}
+}
+
 func TestParseUpstreamReport(t *testing.T) {
 	const begun = 5000 * ms
 	row := func(message, age, raised string) []string {

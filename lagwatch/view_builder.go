@@ -245,7 +245,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		behind.disconnectedFor, behind.paused = r.recordConnectionState(s.hasWALSource, s.begun, b.limits.stablePeriod), s.paused
 		n.Lag, n.LagBytes, n.Fresh = behind.time, behind.bytes, behind.freshAsOf
 		r.lagStatus, r.reason = b.limits.computeLagStatus(r.lagStatus, behind, s.begun)
-		n.LagAssumed = r.state == topology.Lagging && b.limits.isExceededOnlyByAssumption(behind)
+		n.LagAssumed = r.state == topology.Lagging && isLeaderUnobserved(v, s.begun, b.limits.leaderTimeout) && b.limits.allowKnownLag(behind)
 		r.recordRecoveryTime(was, s.begun)
 	} else {
 		r.lagStatus, r.reason = lagStatus{}, lagNotMeasured

@@ -144,7 +144,8 @@ type Node struct {
 	// and LagBytes is a lower bound.
 	LagBytes uint64
 	Lag      time.Duration
-	// LagAssumed is true for a follower that is Lagging only because the leader cannot be sampled.
+	// LagAssumed is true for a follower that is Lagging while the leader cannot be sampled, although
+	// the known part of its lag is within the limits.
 	LagAssumed bool
 	// ReplayDelay estimates how long a follower takes to replay a position after a read first needs
 	// it. It only guides the decision whether to wait, and guarantees nothing. It is 0 until

@@ -478,7 +478,7 @@ func quoteLiteral(text string) string { return "'" + strings.ReplaceAll(text, "'
 var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
 
 // PickLeaderOrFollower returns the node that logins use: the leader, or else a usable follower, or else
-// a follower that is lagging only because the leader's LSN is unknown. Clients that accept stale reads
+// a lagging follower whose known lag is within the limits. Clients that accept stale reads
 // can therefore log in however long the leader is unreachable. Without any of these it returns
 // placement.NoNode.
 func PickLeaderOrFollower(v *topology.View) int {
