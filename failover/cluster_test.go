@@ -477,13 +477,15 @@ func TestLostWhileWaitedFor(t *testing.T) {
 	w.awaitLeader(1, 2)
 }
 
-// Hooks are notified of events, and run in place of SQL that a server refuses.
+// Hooks are notified of events, and run in place of SQL that a server refuses. One that hangs does not delay the others.
 func TestHooks(t *testing.T) {
 	t.Parallel()
 	heard := filepath.Join(t.TempDir(), "heard")
 	hook := []string{"sh", "-c", "cat >> " + heard}
 	o := fastOptions()
-	o.Hooks = Hooks{Suspect: hook, Fence: hook, Promote: hook, Repoint: hook, Rejoin: hook}
+	hangs := []string{"sh", "-c", `cat >> "$0"; until test -e "$0.end"; do sleep 0.1; done`, heard}
+	defer func() { must(t, os.WriteFile(heard+".end", nil, 0o600)) }()
+	o.Hooks, o.HookTimeout = Hooks{Suspect: hook, Fence: hook, Promote: hook, Repoint: hangs, Rejoin: hook}, 3*time.Minute
 	o.User, o.NoRecord = "failover", true
 	admin := startCluster(t, fastOptions(), twoFollowers)
 	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor", "GRANT EXECUTE ON FUNCTION pg_promote TO failover")

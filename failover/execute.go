@@ -54,19 +54,19 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		p.recordTimeout()
 	}
 	if err != nil && ctx.Err() == nil && r.hooks.hasFallbackHook(s.Do) {
-		err = r.hooks.runFallbackHook(ctx, r.newHookEvent(s, in), err)
-		if s.Do == PromoteNode { // a hook can take effect at any later time, even if it fails
-			r.requests.Known, r.requests.hookEnded = false, cmp.Or(r.requests.hookEnded, topology.Now())
-		}
-		if err != nil && s.Do == ReadOnly {
-			p.recordFailedAction(RunFenceHook, firstLine(err))
-		}
+		r.startFallbackHook(p, in, s, err)
+		return nil
 	}
 	// A server with a hung disk or an error in its configuration accepts connections, but never applies
 	// ALTER SYSTEM. Retrying at once would keep the coordinator from all other steps.
 	if err != nil && (!isTimeout(err) || (s.Do == ReadOnly || s.Do == RepointNode || s.Do == StopReceiver) && in.Decree.Leader != "") {
 		p.recordFailedAction(s.Do, describeFailedAction(err))
 	}
+	return r.awaitEffect(ctx, p, s, err)
+}
+
+// awaitEffect waits until a health check shows the effect of a step, or for one check if the step has failed with err.
+func (r *Runner) awaitEffect(ctx context.Context, p *probe, s Step, err error) error {
 	// The server's processes reload settings one after another, so the backend that serves the
 	// health checks may still have the old value. Check repeatedly.
 	for deadline := topology.Now() + topology.Instant(r.o.Timeout/2); ; time.Sleep(time.Millisecond) {

@@ -55,34 +55,6 @@ func (h *hookRunner) command(hook string) []string {
 	}
 }
 
-// fallbackHookName returns the name of the hook that can replace the SQL of an action, or "".
-func fallbackHookName(action Do) string {
-	switch action {
-	case PromoteNode:
-		return "promote"
-	case RepointNode:
-		return "repoint"
-	case ReadOnly:
-		return "fence"
-	default:
-		return ""
-	}
-}
-
-func (h *hookRunner) hasFallbackHook(action Do) bool {
-	return fallbackHookName(action) != "" && len(h.command(fallbackHookName(action))) > 0
-}
-
-// runFallbackHook runs a hook command in place of an SQL statement that has failed with the given
-// error.
-func (h *hookRunner) runFallbackHook(ctx context.Context, e Event, sqlErr error) error {
-	e.Why = firstLine(sqlErr)
-	if err := h.run(context.WithoutCancel(ctx), e); err != nil {
-		return fmt.Errorf("%w; hook %s also failed: %w", sqlErr, e.Hook, err)
-	}
-	return nil
-}
-
 // runAsync runs the event's hook, if one is configured, in the background.
 func (h *hookRunner) runAsync(e Event) {
 	if len(h.command(e.Hook)) == 0 {

@@ -23,17 +23,53 @@ func TestFailingRepointsDoNotHoldUpALeaderChange(t *testing.T) {
 	}
 }
 
+func TestRepointHookHoldsUpALeaderChangeOnlyBriefly(t *testing.T) {
+	for _, c := range []struct {
+		waited time.Duration
+		hook   string
+		want   Do
+	}{{0, "repoint", Wait}, {time.Minute, "", RepointNode}, {time.Minute, "repoint", RecordChange}} {
+		in := newAgentInput()
+		in.Decree.Change = &Change{Phase: Repoint, Promoted: in.Wall - c.waited.Milliseconds()}
+		in.Nodes[2].Upstream, in.Nodes[2].Streaming, in.Nodes[2].hook.running = "old:5432", false, c.hook
+		if s := in.finishLeaderChange(); s.Do != c.want {
+			t.Errorf("%+v: %+v", c, s)
+		}
+	}
+}
+
+func TestHooksThatALeaderChangeWaitsFor(t *testing.T) {
+	for _, c := range []struct {
+		node  int
+		hook  string
+		waits bool
+	}{{0, "fence", true}, {1, "promote", true}, {1, "repoint", true}, {2, "repoint", false}} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		in := w.buildInput()
+		in.Nodes[c.node].hook.running, in.Wish = c.hook, &Wish{To: "n2:5432"}
+		if s := Next(in); (s.Do == Wait) != c.waits {
+			t.Errorf("a switchover with %+v: %+v", c, s)
+		}
+		in.setChange(Switchover, Promotion, "n2:5432")
+		in.Decree.Change.Timeline = in.Decree.Timeline
+		if s := Next(in); (s.Do == Wait) != c.waits {
+			t.Errorf("a promotion with %+v: %+v", c, s)
+		}
+	}
+}
+
 func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
-	for timeouts, restores := range map[time.Duration]bool{1: false, 4: true} {
+	for waited, restores := range map[time.Duration]bool{time.Second: false, failedActionRetryDelay(PromoteNode, "") - time.Second: true} {
 		w := newWorld(t, 3, 3)
 		w.runUntilStable()
 		in := w.buildInput()
 		in.setChange(Switchover, Promotion, "n2:5432")
 		in.Decree.Change.Timeline = in.Decree.Timeline
 		in.Nodes[1].Refused = map[Do]string{PromoteNode: "the hook failed"}
-		in.Requests = PromotionRequests{hookEnded: in.Now - topology.Instant(timeouts*in.Timeout)}
+		in.Requests, in.Nodes[1].hook.promoteEnded = PromotionRequests{}, in.Now-topology.Instant(waited)
 		if s := in.planPromotion(); s.Blocked == restores || (s.Decree.Leader == "n1:5432") != restores {
-			t.Errorf("after %d timeouts: %+v", timeouts, s)
+			t.Errorf("after %v: %+v", waited, s)
 		}
 	}
 }

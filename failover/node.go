@@ -143,6 +143,7 @@ type Node struct {
 
 	// Refused holds the actions that recently failed on this node, each with its error message.
 	Refused map[Do]string
+	hook    fallbackHookState
 }
 
 // isReachable reports whether the latest health check succeeded.

@@ -294,6 +294,11 @@ func Next(in Input) Step {
 	if s, ok := in.planReplaceDeadServer(); ok {
 		return s
 	}
+	if c != nil && in.Decree.Leader == "" {
+		if s, ok := in.planWaitForHook(c.Phase, c.Target); ok {
+			return s
+		}
+	}
 	if s, ok := in.detectLeaderAddressChange(); ok {
 		return s
 	}

@@ -61,6 +61,7 @@ type probe struct {
 		syncs    map[clusterTimeline]Sync
 		reported clusterTimeline
 		refused  map[Do]refusal
+		hook     fallbackHookState
 		denial   string           // the Patroni agent's response if it says that the node is not the primary; otherwise ""
 		denied   topology.Instant // when the Patroni agent first said that the node is not the primary
 		tags     patroniTags      // the last tags that the Patroni agent reported
@@ -118,7 +119,7 @@ func (p *probe) snapshot() Node {
 	defer p.mu.Unlock()
 	n := p.mu.Node
 	n.Denial, n.Denied, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.tags.noFailover
-	n.Woken, n.TimedOut = p.mu.woken, p.mu.timedOut
+	n.Woken, n.TimedOut, n.hook = p.mu.woken, p.mu.timedOut, p.mu.hook
 	n.Patroni = p.patroniURL != "" || p.patroni.Load()
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()

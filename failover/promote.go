@@ -38,7 +38,7 @@ func (in *Input) planPromotion() Step {
 		return in.restoreOldLeader(c.Old + " has restarted as the leader of its timeline")
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[PromoteNode] != "" && !in.mayFailedRequestPromote() && in.isOldLeaderBack():
+	case n.Refused[PromoteNode] != "" && !in.mayFailedRequestPromote(n) && in.isOldLeaderBack():
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
@@ -106,8 +106,15 @@ func (in *Input) publishLeader(n *Node) Step {
 // finishLeaderChange completes a leader change: it repoints the followers, adds the change to the
 // history, and removes it from the leader record.
 func (in *Input) finishLeaderChange() Step {
-	if s, ok := in.planRepoint(0); ok && !in.isRepointingOverdue() {
+	// Rejoins wait for the end of the change, and synchronous commits may wait for a rejoin. So slow or failing
+	// attempts are left to the routine steps: one follower's refusal could expire during the attempts on the others.
+	overdue := (time.Duration(in.Wall-in.Decree.Change.Promoted) * time.Millisecond).Abs() > in.Timeout
+	failing := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Refused[RepointNode] != "" })
+	if s, ok := in.planRepoint(0); ok && !(overdue && failing) {
 		return s
+	}
+	if !overdue && slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.hook.running == "repoint" }) {
+		return Step{Phase: Repoint, Why: "waiting for the repoint hook"}
 	}
 	if n := in.nodeAt(in.Decree.Leader); !in.Recorded && n != nil && n.isReachable() && n.Asked {
 		return Step{Phase: Record, Node: n.Address, Why: "reading the timeline history to compute the lost WAL"}
@@ -116,13 +123,6 @@ func (in *Input) finishLeaderChange() Step {
 		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "recording the change in the failover history"}
 	}
 	return in.newLeaderRecordStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s is the leader on timeline %d", in.Decree.Leader, in.Decree.Timeline)
-}
-
-// isRepointingOverdue reports whether failed attempts have held up the leader change, and so all rejoins, for long
-// enough. With a slow hook, one follower's refusal expires during the attempt on another. Routine steps go on trying.
-func (in *Input) isRepointingOverdue() bool {
-	waited := time.Duration(in.Wall-in.Decree.Change.Promoted) * time.Millisecond
-	return waited.Abs() > in.Timeout && slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Refused[RepointNode] != "" })
 }
 
 // planRoutineMaintenance returns the next routine step while no change is in progress: repointing a follower,

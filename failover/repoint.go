@@ -24,7 +24,7 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() && n.CatchUpFrom == "" && !in.hasMissedLeaderChange(n) {
 			continue // it streams from another follower, or from the leader under another address
 		}
-		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
+		if n.hasRunningHook() || !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
 			continue
 		}
 		return Step{Do: RepointNode, Phase: Repoint, Node: n.Address, To: leader, Why: "repointing a follower that is not streaming timeline " + fmt.Sprint(in.Decree.Timeline)}, true

@@ -258,7 +258,7 @@ func (in *Input) planRivalFence() (Step, bool) {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		switch {
-		case !n.isReachable() || !in.inCluster(n) || n.Follower || n.Fenced || n.Refused[ReadOnly] != "":
+		case !n.isReachable() || !in.inCluster(n) || n.Follower || n.Fenced || n.Refused[ReadOnly] != "" || n.hasRunningHook():
 		case n.Timeline < in.Decree.Timeline:
 			return Step{Do: ReadOnly, Phase: Steady, Node: n.Address, Why: fmt.Sprintf("former leader on old timeline %d", n.Timeline)}, true
 		case in.isRival(n) && in.hasLeaderAnsweredSince(n.LedSince):

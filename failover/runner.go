@@ -321,11 +321,15 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 	}
 	r.counters.steps.Add(1)
 	if err := r.executeStep(ctx, state, in, step); err != nil && ctx.Err() == nil {
-		r.counters.failures.Add(1)
-		r.o.Log.Warn("failover: "+step.Do.String()+" failed", "node", step.Node, "error", err)
+		r.logFailedStep(step, err)
 		return fastInterval
 	}
 	return 0
+}
+
+func (r *Runner) logFailedStep(s Step, err error) {
+	r.counters.failures.Add(1)
+	r.o.Log.Warn("failover: "+s.Do.String()+" failed", "node", s.Node, "error", err)
 }
 
 // setPollingRate makes the health checks of all nodes run at the fast interval, unless the planned

@@ -47,6 +47,9 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 		}
 		return refuse("%s", in.describeSlotLoss(leader, to))
 	}
+	if s, ok := in.planWaitForHook(Steady, to.Address); ok {
+		return s // while clients can still write
+	}
 	c.AcceptSlotLoss = in.Wish.AcceptSlotLoss
 	if len(leader.LogicalSlots) > 0 {
 		c.Want = to.Address // the slots were checked for this follower

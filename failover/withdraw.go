@@ -3,12 +3,12 @@ package failover
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // The choice of a target can be withdrawn only if the target is not promoted and no request to
@@ -22,8 +22,6 @@ type PromotionRequests struct {
 	Known bool
 	// Run is the start time of the server that may have accepted a request, or 0 if none may have.
 	Run int64
-
-	hookEnded topology.Instant // when the promote hook first ended, or 0
 }
 
 // planWithdrawal returns a Step that withdraws the choice of a target that has refused promotion,
@@ -65,13 +63,13 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, c.withoutTarget(), "choosing again, because %s %s", target.Address, why), true
 }
 
-// failedHookTimeouts is how many times Timeout a promote hook that has failed is given to take effect.
-const failedHookTimeouts = 3
+// failedHookGrace is how long a promote hook that has failed is given to take effect. It ends before the hook is retried.
+const failedHookGrace = 8 * time.Second
 
 // mayFailedRequestPromote reports whether an error may have come after the target was signaled. Nothing proves the
 // opposite for a hook, but without a limit a broken one would keep a healthy former leader from accepting writes.
-func (in *Input) mayFailedRequestPromote() bool {
-	return in.Requests.Run != 0 || in.Requests.hookEnded != 0 && in.Now.Since(in.Requests.hookEnded) < failedHookTimeouts*in.Timeout
+func (in *Input) mayFailedRequestPromote(target *Node) bool {
+	return in.Requests.Run != 0 || target.hook.promoteEnded != 0 && in.Now.Since(target.hook.promoteEnded) < failedHookGrace
 }
 
 // isTargetLost reports whether the target has stopped responding before its promotion.

@@ -1,0 +1,89 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// A fallback hook replaces SQL that a node has refused. It runs in the background, at most one for a
+// node, and the plan waits only where the hook could change the outcome.
+
+// fallbackHookName returns the name of the hook that can replace the SQL of an action, or "".
+func fallbackHookName(action Do) string {
+	switch action {
+	case PromoteNode:
+		return "promote"
+	case RepointNode:
+		return "repoint"
+	case ReadOnly:
+		return "fence"
+	default:
+		return ""
+	}
+}
+
+func (h *hookRunner) hasFallbackHook(action Do) bool {
+	return fallbackHookName(action) != "" && len(h.command(fallbackHookName(action))) > 0
+}
+
+// startFallbackHook starts the hook for a step whose SQL has failed. Only its timeout ends it, because it may be
+// restarting the server. It counts as running until the node's state shows its outcome.
+func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
+	event := r.newHookEvent(s, in)
+	event.Why = firstLine(sqlErr)
+	if s.Do == PromoteNode { // a hook can take effect at any later time, even if it fails
+		r.requests.Known = false
+	}
+	p.setRunningHook(event.Hook)
+	r.hooks.running.Go(func() { // Runner.Close waits for it
+		defer r.wakeMainLoop()
+		defer p.setRunningHook("")
+		err := r.hooks.run(context.Background(), event)
+		if err != nil {
+			err = fmt.Errorf("%w; hook %s also failed: %w", sqlErr, event.Hook, err)
+			p.recordFailedAction(s.Do, describeFailedAction(err))
+			if s.Do == ReadOnly {
+				p.recordFailedAction(RunFenceHook, firstLine(err))
+			}
+		}
+		ctx, cancel := context.WithTimeout(r.ctx, r.o.Timeout)
+		defer cancel()
+		if err := r.awaitEffect(ctx, p, s, err); err != nil && r.ctx.Err() == nil {
+			r.logFailedStep(s, err)
+		}
+	})
+}
+
+// setRunningHook records the name of the fallback hook that starts for the node, or "" when it has ended.
+func (p *probe) setRunningHook(name string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.hook.running == "promote" {
+		p.mu.hook.promoteEnded = topology.Now()
+	}
+	p.mu.hook.running = name
+}
+
+// fallbackHookState is what this proxy's fallback hooks do for one node.
+type fallbackHookState struct {
+	running      string           // the name of the hook that runs, or ""
+	promoteEnded topology.Instant // when the promote hook last ended, or 0
+}
+
+func (n *Node) hasRunningHook() bool { return n.hook.running != "" }
+
+// planWaitForHook returns a Step while a hook runs that must end before target, which may be "", or any other
+// server becomes the leader. Repointing another follower is harmless: it is repointed again afterwards.
+func (in *Input) planWaitForHook(phase Phase, target string) (Step, bool) {
+	i := slices.IndexFunc(in.Nodes, func(n Node) bool {
+		return n.hasRunningHook() && !n.Dead && (n.hook.running != "repoint" || n.Address == target)
+	})
+	if i < 0 {
+		return Step{}, false
+	}
+	n := &in.Nodes[i]
+	return Step{Phase: phase, Node: n.Address, Why: fmt.Sprintf("the %s hook for %s is still running", n.hook.running, n.Address)}, true
+}
