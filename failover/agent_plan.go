@@ -58,7 +58,7 @@ func (in *Input) isServerAt(n *Node, address string) bool {
 // the former leader may be restored.
 func (in *Input) hasTargetRefusedPromotion() bool {
 	n := in.nodeAt(in.Decree.Change.Target)
-	return n != nil && n.isReachable() && n.Follower && n.Refused[PromoteNode] != ""
+	return n != nil && n.isReachable() && n.Follower && n.Refused[PromoteNode] != "" && !in.hasPromoteHookSucceeded(n)
 }
 
 // stalledFollowerTimeouts is how many times Timeout a follower of the current timeline may make no

@@ -37,10 +37,8 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 	if s.Do == PromoteNode { // a hook can take effect at any later time, even if it fails
 		r.requests.Known = false
 	}
-	p.setRunningHook(event.Hook)
+	p.recordHookStart(event)
 	r.hooks.running.Go(func() { // Runner.Close waits for it
-		defer r.wakeMainLoop()
-		defer p.setRunningHook("")
 		err := r.hooks.run(context.Background(), event)
 		if err != nil {
 			err = fmt.Errorf("%w; hook %s also failed: %w", sqlErr, event.Hook, err)
@@ -54,23 +52,45 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 		if err := r.awaitEffect(ctx, p, s, err); err != nil && r.ctx.Err() == nil {
 			r.logFailedStep(s, err)
 		}
+		p.recordHookEnd(event, err)
+		r.wakeMainLoop()
 	})
 }
 
-// setRunningHook records the name of the fallback hook that starts for the node, or "" when it has ended.
-func (p *probe) setRunningHook(name string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.hook.running == "promote" {
-		p.mu.hook.promoteEnded = topology.Now()
-	}
-	p.mu.hook.running = name
+// fallbackHookState is what this proxy's fallback hooks have done for one node.
+type fallbackHookState struct {
+	running string // the name of the hook that runs, or ""
+
+	promoteFailedAt    topology.Instant // when the promote hook last failed, or 0
+	promoteSucceededIn uint64           // the epoch in which it last succeeded, or 0
+
+	repointedTo string // the leader that the repoint hook was last given
+	repointedOn uint32 // that leader's timeline
 }
 
-// fallbackHookState is what this proxy's fallback hooks do for one node.
-type fallbackHookState struct {
-	running      string           // the name of the hook that runs, or ""
-	promoteEnded topology.Instant // when the promote hook last ended, or 0
+func (p *probe) recordHookStart(e Event) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.hook.running = e.Hook
+}
+
+func (p *probe) recordHookEnd(e Event, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	h := &p.mu.hook
+	h.running = ""
+	switch {
+	case e.Hook == "repoint":
+		h.repointedTo, h.repointedOn = e.Leader, e.Timeline
+	case e.Hook == "promote" && err == nil:
+		h.promoteSucceededIn = e.Epoch
+	case e.Hook == "promote":
+		h.promoteFailedAt = topology.Now()
+	}
+}
+
+func (in *Input) hasPromoteHookSucceeded(target *Node) bool {
+	return target.hook.promoteSucceededIn != 0 && target.hook.promoteSucceededIn == in.Decree.Epoch
 }
 
 func (n *Node) hasRunningHook() bool { return n.hook.running != "" }

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -67,9 +68,30 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 		in.setChange(Switchover, Promotion, "n2:5432")
 		in.Decree.Change.Timeline = in.Decree.Timeline
 		in.Nodes[1].Refused = map[Do]string{PromoteNode: "the hook failed"}
-		in.Requests, in.Nodes[1].hook.promoteEnded = PromotionRequests{}, in.Now-topology.Instant(waited)
+		in.Requests, in.Nodes[1].hook.promoteFailedAt = PromotionRequests{}, in.Now-topology.Instant(waited)
 		if s := in.planPromotion(); s.Blocked == restores || (s.Decree.Leader == "n1:5432") != restores {
 			t.Errorf("after %v: %+v", waited, s)
+		}
+		in.Nodes[1].hook.promoteSucceededIn = in.Decree.Epoch
+		if s := in.planPromotion(); !s.Blocked || in.explainAgentFence(&in.Nodes[0], 1, in.Now) == "" {
+			t.Errorf("another run has succeeded, but the former leader may write: %+v", s)
+		}
+	}
+}
+
+func TestLateRepointHookIsCorrected(t *testing.T) {
+	for _, byHook := range []bool{true, false} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		in := w.buildInput()
+		in.History = []election.Failover{{Old: "n2:5432", From: 2, Timeline: 3}}
+		n := &in.Nodes[2]
+		n.Upstream, n.Sender, n.upstreamSince = "n2:5432", "n2:5432", 3
+		if byHook {
+			n.hook = fallbackHookState{repointedTo: "n2:5432", repointedOn: 2}
+		}
+		if s, ok := in.planRepoint(0); ok != byHook {
+			t.Errorf("by the hook: %t, step: %+v", byHook, s)
 		}
 	}
 }

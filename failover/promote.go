@@ -38,7 +38,7 @@ func (in *Input) planPromotion() Step {
 		return in.restoreOldLeader(c.Old + " has restarted as the leader of its timeline")
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[PromoteNode] != "" && !in.mayFailedRequestPromote(n) && in.isOldLeaderBack():
+	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && in.isOldLeaderBack():
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}

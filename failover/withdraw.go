@@ -66,10 +66,11 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 // failedHookGrace is how long a promote hook that has failed is given to take effect. It ends before the hook is retried.
 const failedHookGrace = 8 * time.Second
 
-// mayFailedRequestPromote reports whether an error may have come after the target was signaled. Nothing proves the
-// opposite for a hook, but without a limit a broken one would keep a healthy former leader from accepting writes.
-func (in *Input) mayFailedRequestPromote(target *Node) bool {
-	return in.Requests.Run != 0 || target.hook.promoteEnded != 0 && in.Now.Since(target.hook.promoteEnded) < failedHookGrace
+// mayStillBePromoted reports whether the target may have been signaled, although it is still a follower. Nothing proves the
+// opposite for a failed hook, but without a limit a broken one would keep a healthy former leader from accepting writes.
+func (in *Input) mayStillBePromoted(target *Node) bool {
+	failedAt := target.hook.promoteFailedAt
+	return in.Requests.Run != 0 || in.hasPromoteHookSucceeded(target) || failedAt != 0 && in.Now.Since(failedAt) < failedHookGrace
 }
 
 // isTargetLost reports whether the target has stopped responding before its promotion.
