@@ -26,7 +26,7 @@ func (a *agent) runArchiveChecks(ctx context.Context) {
 
 // knownTimeline returns the leader's timeline, or 0 while the next one may be a new leader's.
 func (s *state) knownTimeline(now time.Time) uint32 {
-	if s.active && s.hasCurrentOrder(now) && (s.order.OtherLeader != "" || s.isRunningLeader()) {
+	if s.active && s.hasCurrentOrder(now) && (s.order.OtherLeader != "" || s.isRunningLeader() && s.server.timeline <= s.order.Timeline) {
 		return s.order.Timeline
 	}
 	return 0

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
+	"time"
 
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
@@ -22,6 +23,17 @@ func TestArchiveCheckThatTimesOutRefutesNothing(t *testing.T) {
 		a.recordArchiveCheck(&was, c.result)
 		if s, _ := a.snapshot(); s.foreignWALOn != c.timeline || (s.foreignWALProblem != "") != c.warns {
 			t.Errorf("check %d: timeline %d, problem %q", i, s.foreignWALOn, s.foreignWALProblem)
+		}
+	}
+}
+
+func TestArchiveIsNotCheckedBetweenPromotionAndPublication(t *testing.T) {
+	for timeline, want := range map[uint32]uint32{1: 1, 2: 0} {
+		s := state{active: true, verified: true, orderedAt: time.Now(), timeout: time.Second}
+		s.order.Coordinator, s.order.Timeline = true, 1
+		s.server.writable, s.server.ready, s.server.timeline = true, true, timeline
+		if got := s.knownTimeline(s.orderedAt); got != want {
+			t.Errorf("a leader of timeline %d checks timeline %d, want %d", timeline, got, want)
 		}
 	}
 }
