@@ -9,7 +9,7 @@ import (
 )
 
 // A fallback hook replaces SQL that a node has refused. It runs in the background, at most one for a
-// node, and the plan waits only where the hook could change the outcome.
+// node, so that it delays no step but the next leader change.
 
 // fallbackHookName returns the name of the hook that can replace the SQL of an action, or "".
 func fallbackHookName(action Do) string {
@@ -59,29 +59,25 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 
 // fallbackHookState is what this proxy's fallback hooks have done for one node.
 type fallbackHookState struct {
-	running string // the name of the hook that runs, or ""
+	running string  // the name of the hook that runs, or ""
+	trigger Trigger // that of the leader change that the running hook is part of, if any
 
 	promoteFailedAt    topology.Instant // when the promote hook last failed, or 0
 	promoteSucceededIn uint64           // the epoch in which it last succeeded, or 0
-
-	repointedTo string // the leader that the repoint hook was last given
-	repointedOn uint32 // that leader's timeline
 }
 
 func (p *probe) recordHookStart(e Event) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.hook.running = e.Hook
+	p.mu.hook.running, p.mu.hook.trigger = e.Hook, e.Trigger
 }
 
 func (p *probe) recordHookEnd(e Event, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h := &p.mu.hook
-	h.running = ""
+	h.running, h.trigger = "", ""
 	switch {
-	case e.Hook == "repoint":
-		h.repointedTo, h.repointedOn = e.Leader, e.Timeline
 	case e.Hook == "promote" && err == nil:
 		h.promoteSucceededIn = e.Epoch
 	case e.Hook == "promote":
@@ -95,12 +91,10 @@ func (in *Input) hasPromoteHookSucceeded(target *Node) bool {
 
 func (n *Node) hasRunningHook() bool { return n.hook.running != "" }
 
-// planWaitForHook returns a Step while a hook runs that must end before target, which may be "", or any other
-// server becomes the leader. Repointing another follower is harmless: it is repointed again afterwards.
-func (in *Input) planWaitForHook(phase Phase, target string) (Step, bool) {
-	i := slices.IndexFunc(in.Nodes, func(n Node) bool {
-		return n.hasRunningHook() && !n.Dead && (n.hook.running != "repoint" || n.Address == target)
-	})
+// planWaitForHook returns a Step while a hook runs. After a leader change it could stop the new leader, or point a
+// follower at a former one, which looks like a deliberate cascade.
+func (in *Input) planWaitForHook(phase Phase) (Step, bool) {
+	i := slices.IndexFunc(in.Nodes, func(n Node) bool { return n.hasRunningHook() && !n.Dead })
 	if i < 0 {
 		return Step{}, false
 	}

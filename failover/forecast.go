@@ -260,7 +260,7 @@ func (in *Input) adviseMissingPrivileges() (advice []string) {
 		}
 	}
 	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return strings.Contains(n.Refused[PrepareLeader], alterSystemRefusal) }) {
-		advice = append(advice, "set allow_alter_system = on in postgresql.conf, and reload")
+		advice = append(advice, "set allow_alter_system = on in postgresql.conf on every server, and reload")
 	}
 	return advice
 }

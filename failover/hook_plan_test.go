@@ -24,17 +24,13 @@ func TestFailingRepointsDoNotHoldUpALeaderChange(t *testing.T) {
 	}
 }
 
-func TestRepointHookHoldsUpALeaderChangeOnlyBriefly(t *testing.T) {
-	for _, c := range []struct {
-		waited time.Duration
-		hook   string
-		want   Do
-	}{{0, "repoint", Wait}, {time.Minute, "", RepointNode}, {time.Minute, "repoint", RecordChange}} {
+func TestRunningRepointHookDoesNotHoldUpItsLeaderChange(t *testing.T) {
+	for hook, want := range map[string]Do{"": RepointNode, "repoint": RecordChange} {
 		in := newAgentInput()
-		in.Decree.Change = &Change{Phase: Repoint, Promoted: in.Wall - c.waited.Milliseconds()}
-		in.Nodes[2].Upstream, in.Nodes[2].Streaming, in.Nodes[2].hook.running = "old:5432", false, c.hook
-		if s := in.finishLeaderChange(); s.Do != c.want {
-			t.Errorf("%+v: %+v", c, s)
+		in.Decree.Change = &Change{Phase: Repoint, Promoted: in.Wall}
+		in.Nodes[2].Upstream, in.Nodes[2].Streaming, in.Nodes[2].hook.running = "old:5432", false, hook
+		if s := in.finishLeaderChange(); s.Do != want {
+			t.Errorf("hook %q: %+v", hook, s)
 		}
 	}
 }
@@ -44,7 +40,7 @@ func TestHooksThatALeaderChangeWaitsFor(t *testing.T) {
 		node  int
 		hook  string
 		waits bool
-	}{{0, "fence", true}, {1, "promote", true}, {1, "repoint", true}, {2, "repoint", false}} {
+	}{{0, "fence", true}, {1, "promote", true}, {2, "repoint", true}, {2, "", false}} {
 		w := newWorld(t, 3, 3)
 		w.runUntilStable()
 		in := w.buildInput()
@@ -79,19 +75,21 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 	}
 }
 
-func TestLateRepointHookIsCorrected(t *testing.T) {
-	for _, byHook := range []bool{true, false} {
-		w := newWorld(t, 3, 3)
-		w.runUntilStable()
-		in := w.buildInput()
-		in.History = []election.Failover{{Old: "n2:5432", From: 2, Timeline: 3}}
-		n := &in.Nodes[2]
-		n.Upstream, n.Sender, n.upstreamSince = "n2:5432", "n2:5432", 3
-		if byHook {
-			n.hook = fallbackHookState{repointedTo: "n2:5432", repointedOn: 2}
+func TestSwitchoverRequestWaitsForHooks(t *testing.T) {
+	routine, own := fallbackHookState{running: "repoint"}, fallbackHookState{running: "repoint", trigger: Switchover}
+	for _, c := range []struct {
+		begun bool
+		hook  fallbackHookState
+		waits bool
+	}{{false, routine, true}, {false, fallbackHookState{}, false}, {true, own, true}, {true, routine, false}} {
+		in := newAgentInput()
+		r := &Runner{switchover: &switchoverRequest{epoch: in.Decree.Epoch, reply: make(chan error, 1)}}
+		in.Nodes[2].hook = c.hook
+		if c.begun {
+			in.Decree.Epoch++
 		}
-		if s, ok := in.planRepoint(0); ok != byHook {
-			t.Errorf("by the hook: %t, step: %+v", byHook, s)
+		if r.checkSwitchoverOutcome(&election.State{Coordinates: true}, in); (r.switchover != nil) != c.waits {
+			t.Errorf("%+v: the request is %+v", c, r.switchover)
 		}
 	}
 }

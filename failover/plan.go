@@ -295,7 +295,7 @@ func Next(in Input) Step {
 		return s
 	}
 	if c != nil && in.Decree.Leader == "" {
-		if s, ok := in.planWaitForHook(c.Phase, c.Target); ok {
+		if s, ok := in.planWaitForHook(c.Phase); ok {
 			return s
 		}
 	}

@@ -106,15 +106,12 @@ func (in *Input) publishLeader(n *Node) Step {
 // finishLeaderChange completes a leader change: it repoints the followers, adds the change to the
 // history, and removes it from the leader record.
 func (in *Input) finishLeaderChange() Step {
-	// Rejoins wait for the end of the change, and synchronous commits may wait for a rejoin. So slow or failing
+	// Rejoins wait for the end of the change, and synchronous commits may wait for a rejoin. So failing
 	// attempts are left to the routine steps: one follower's refusal could expire during the attempts on the others.
 	overdue := (time.Duration(in.Wall-in.Decree.Change.Promoted) * time.Millisecond).Abs() > in.Timeout
 	failing := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Refused[RepointNode] != "" })
 	if s, ok := in.planRepoint(0); ok && !(overdue && failing) {
 		return s
-	}
-	if !overdue && slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.hook.running == "repoint" }) {
-		return Step{Phase: Repoint, Why: "waiting for the repoint hook"}
 	}
 	if n := in.nodeAt(in.Decree.Leader); !in.Recorded && n != nil && n.isReachable() && n.Asked {
 		return Step{Phase: Record, Node: n.Address, Why: "reading the timeline history to compute the lost WAL"}

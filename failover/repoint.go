@@ -35,12 +35,9 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 // hasMissedLeaderChange reports whether a follower's upstream is a leader that was replaced after the
 // follower had been pointed at it. Nobody has chosen that cascade.
 func (in *Input) hasMissedLeaderChange(n *Node) bool {
-	upstream, since := in.findUpstreamFollower(n), n.upstreamSince
-	if n.hook.repointedTo != "" && n.hook.repointedTo == n.Upstream { // the hook may have outlasted a leader change
-		since = n.hook.repointedOn
-	}
+	upstream := in.findUpstreamFollower(n)
 	return upstream != nil && slices.ContainsFunc(in.History, func(f election.Failover) bool {
-		return in.isServerAt(upstream, f.Old) && f.From >= since
+		return in.isServerAt(upstream, f.Old) && f.From >= n.upstreamSince
 	})
 }
 

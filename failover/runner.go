@@ -295,7 +295,7 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 	r.advisor.updateForecastAndWarnings(r.privileges.markUnauthorizedActions(*in), r.checkInterval())
 	r.logMaintenanceChange(in.Maintenance, state.Maintenance.Until)
 	r.sendReport(in.Sights[0])
-	r.checkSwitchoverOutcome(state, in.Decree)
+	r.checkSwitchoverOutcome(state, in)
 	if !state.Coordinates {
 		r.epochState, r.transfer = epochState{}, transferTimer{}
 		r.setPollingRate(Step{Phase: Steady})

@@ -16,6 +16,9 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	if !in.Fenced {
 		return Step{Phase: Steady, Node: leader.Address, Why: "waiting for earlier write leases to expire"}
 	}
+	if s, ok := in.planWaitForHook(Steady); ok {
+		return s
+	}
 	if !leader.isReachable() || leader.Follower {
 		return refuse("the leader %s is unreachable: %s", leader.Address, leader.Failed)
 	}
@@ -46,9 +49,6 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 			return Step{Phase: Steady, Node: to.Address, Why: "waiting for a health check of the slots"}
 		}
 		return refuse("%s", in.describeSlotLoss(leader, to))
-	}
-	if s, ok := in.planWaitForHook(Steady, to.Address); ok {
-		return s // while clients can still write
 	}
 	c.AcceptSlotLoss = in.Wish.AcceptSlotLoss
 	if len(leader.LogicalSlots) > 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -76,16 +77,21 @@ func (r *Runner) finishSwitchover(err error) {
 
 // checkSwitchoverOutcome finishes the pending switchover request once the leader record shows the
 // outcome.
-func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
-	a := r.switchover
+func (r *Runner) checkSwitchoverOutcome(state *election.State, in *Input) {
+	a, d := r.switchover, in.Decree
+	_, waitsForHook := in.planWaitForHook(Steady)
 	switch {
 	case a == nil:
 	case !state.Coordinates:
 		r.finishSwitchover(errors.New("this proxy is no longer the coordinator; the next coordinator continues any change in progress"))
+	case d.Epoch == a.epoch && waitsForHook: // the hook's own timeout limits this wait
+		a.startedAt = topology.Now()
 	case d.Epoch == a.epoch && topology.Now().Since(a.startedAt) > r.o.Drain:
 		r.finishSwitchover(fmt.Errorf("the switchover did not start within %v: %s", r.o.Drain, r.why))
 	case d.Epoch == a.epoch || d.Leader == "" || d.Change != nil:
 		// The switchover has not begun or is still in progress.
+	case slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.hook.trigger == Switchover }):
+		// The operator may stop the former leader or this proxy next, so the followers must be repointed.
 	case d.Leader == a.leader && d.Timeline != a.timeline:
 		r.finishSwitchover(fmt.Errorf("%s has stopped and was promoted again, on timeline %d; the proxy's log says why", d.Leader, d.Timeline))
 	case d.Leader == a.leader:

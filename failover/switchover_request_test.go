@@ -23,7 +23,7 @@ func TestSwitchoverOutcome(t *testing.T) {
 		r := &Runner{switchover: &switchoverRequest{requested: "n2", leader: "n1", timeline: 1, reply: reply}}
 		var d Decree
 		d.Epoch, d.Leader, d.Timeline = 1, c.leader, c.timeline
-		r.checkSwitchoverOutcome(&election.State{Coordinates: true}, d)
+		r.checkSwitchoverOutcome(&election.State{Coordinates: true}, &Input{Decree: d})
 		if got := fmt.Sprint(<-reply); !strings.HasPrefix(got, c.want) {
 			t.Errorf("%+v: %s", c, got)
 		}
