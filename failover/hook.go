@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os/exec"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -80,9 +82,11 @@ func (h *hookRunner) run(ctx context.Context, e Event) error {
 	command := h.command(e.Hook)
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdin = bytes.NewReader(append(input, '\n'))
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a script's current command must end with it
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second // a child of the hook may keep the output pipe open
 	output, err := cmd.CombinedOutput()
-	if err != nil {
+	if err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return fmt.Errorf("%w: %s", err, strings.TrimSpace(string(output[max(0, len(output)-500):])))
 	}
 	h.log.Info("hook finished", "hook", e.Hook, "node", e.Node)

@@ -90,6 +90,11 @@ func TestSwitchoverRequestWaitsForHooks(t *testing.T) {
 		}
 		if r.checkSwitchoverOutcome(&election.State{Coordinates: true}, in); (r.switchover != nil) != c.waits {
 			t.Errorf("%+v: the request is %+v", c, r.switchover)
+		} else if c.waits {
+			r.switchover.canceled.Store(true)
+			if r.checkSwitchoverOutcome(&election.State{Coordinates: true}, in); r.switchover != nil {
+				t.Errorf("%+v: the canceled request still waits", c)
+			}
 		}
 	}
 }

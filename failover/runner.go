@@ -406,7 +406,7 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	}
 	in.Sights, in.Acked, in.Unplaced = append(in.Sights, own), slices.Clone(own.Acked), slices.Clone(own.Unplaced)
 	r.addPeerReports(in, state.Self.ID)
-	if r.switchover != nil && r.switchover.epoch == d.Epoch {
+	if r.switchover != nil && r.switchover.epoch == d.Epoch && !r.switchover.canceled.Load() {
 		in.Wish, in.wishedAt = &r.switchover.wish, r.switchover.startedAt
 	}
 	r.atLoss = in.trackLoss(r.atLoss)

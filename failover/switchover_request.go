@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -19,7 +20,8 @@ type switchoverRequest struct {
 	leader    string
 	timeline  uint32
 	startedAt topology.Instant
-	reply     chan error // has capacity 1
+	reply     chan error  // has capacity 1
+	canceled  atomic.Bool // the operator no longer waits
 }
 
 // Switchover replaces the running leader with the node at the given address, or with the best
@@ -44,6 +46,7 @@ func (r *Runner) RunSwitchover(ctx context.Context, wish Wish) error {
 	case err := <-a.reply:
 		return err
 	case <-ctx.Done():
+		a.canceled.Store(true)
 		return ctx.Err()
 	}
 }
@@ -82,6 +85,8 @@ func (r *Runner) checkSwitchoverOutcome(state *election.State, in *Input) {
 	_, waitsForHook := in.planWaitForHook(Steady)
 	switch {
 	case a == nil:
+	case a.canceled.Load(): // a switchover that has begun continues without the request
+		r.finishSwitchover(context.Canceled)
 	case !state.Coordinates:
 		r.finishSwitchover(errors.New("this proxy is no longer the coordinator; the next coordinator continues any change in progress"))
 	case d.Epoch == a.epoch && waitsForHook: // the hook's own timeout limits this wait
