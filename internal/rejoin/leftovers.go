@@ -6,12 +6,23 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // HasLeftovers reports whether a former leader holds something that only a rejoin deals with: WAL
-// that waits for the archiver, or logical replication slots. It runs no program.
+// that waits for the archiver, logical replication slots, or the setting that has made it read-only. It runs no program.
 func (r *Rejoin) HasLeftovers() bool {
-	return r.HasUnarchivedWAL() || r.HasBacklogCopy() || len(listLogicalSlots(r.Data)) > 0
+	return r.HasUnarchivedWAL() || r.HasBacklogCopy() || len(listLogicalSlots(r.Data)) > 0 || hasReadOnlyOverride(r.Data)
+}
+
+func hasReadOnlyOverride(data string) bool {
+	conf, _ := os.ReadFile(filepath.Join(data, autoConf)) // the file is optional
+	for line := range strings.Lines(string(conf)) {
+		if m := settingLine.FindStringSubmatch(line); m != nil && strings.EqualFold(m[1], "default_transaction_read_only") {
+			return true
+		}
+	}
+	return false
 }
 
 // HasUnarchivedWAL reports whether files in pg_wal wait for the server's archiver.
