@@ -75,6 +75,7 @@
 //
 //	runner.go              options, status and the main loop
 //	execute.go, hook.go    the SQL and the hooks for each step
+//	fallback_hook.go       running a hook in place of SQL that a node refuses
 //	switchover_request.go  Runner.Switchover
 //	switchover_prepare.go  checking the servers before a switchover, and its checkpoint
 //	server_records.go      storing the synchronous set and the dead servers
