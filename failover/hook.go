@@ -82,8 +82,12 @@ func (h *hookRunner) run(ctx context.Context, e Event) error {
 	command := h.command(e.Hook)
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdin = bytes.NewReader(append(input, '\n'))
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a script's current command must end with it
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	// The plan assumes that a hook it has waited for has no later effect. A notification is not repeated,
+	// so what it has started, such as a rejoin, must finish.
+	if e.Hook != "suspect" && e.Hook != "rejoin" {
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	}
 	cmd.WaitDelay = time.Second // a child of the hook may keep the output pipe open
 	output, err := cmd.CombinedOutput()
 	if err != nil && !errors.Is(err, exec.ErrWaitDelay) {
