@@ -36,6 +36,7 @@ type situation struct {
 	guard        guard // valid if hasGuard is set
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
 	hasLeftovers bool  // such a server may have files that only a rejoin deals with
+	endsRecovery bool  // the server is a leader without a guard, and has not started its WAL writer yet
 	backlog      backlogState
 
 	busy        bool // an operator's lsnproxy command is working on the data directory
@@ -126,6 +127,7 @@ func (s *situation) planForLeader() (action, string) {
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
 	case s.server.starting: // it may not have looked for standby.signal yet
+	case s.endsRecovery: // with a guard, the end of a promotion would look like a crash
 	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown && !s.guard.Rival && !s.order.Bystander:
 		if s.server.hasStandbySignal {
 			return removeGuard, "in a maintenance window the leader may restart as the leader"

@@ -54,6 +54,7 @@ func TestPlanRepair(t *testing.T) {
 		{"that change has just begun", changes{stuck, running, func(s *situation) { s.order.Timeline, s.repairedAt = 2, now }}, doNothing},
 		{"archiving after the promotion", changes{stuck, running, replaced}, rejoin},
 		{"a new leader", changes{unguarded}, writeGuard},
+		{"the end of its promotion", changes{unguarded, func(s *situation) { s.endsRecovery = true }}, doNothing},
 		{"a node was added", changes{func(s *situation) { s.others = []string{"n4:1"} }}, writeGuard},
 		{"not verified", changes{replaced, func(s *situation) { s.verified = false }}, verify},
 		{"observe mode", changes{observe, replaced, stopped, unguarded}, doNothing},

@@ -91,7 +91,7 @@ func readServerState(data string) (s serverState) {
 		s.shutDownLSN = control.checkpoint
 	}
 	if s.pid != 0 {
-		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.ready && s.hasStandbySignal && isRecoveringFromCrash(s.pid))
+		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.ready && s.hasStandbySignal && awaitsWALWriter(s.pid))
 		recovers := s.starting || s.ready && control.state == controlInCrashRecovery
 		s.writable = leads || recovers && !s.hasStandbySignal && !s.isRestoring
 	} else {
@@ -119,9 +119,9 @@ func isLockFileFromThisBoot(data string) bool {
 	return err == nil && (syscall.Sysinfo(&system) != nil || time.Since(st.ModTime()) < time.Duration(system.Uptime)*time.Second)
 }
 
-// isRecoveringFromCrash reports whether the postmaster has begun recovery, or has failed at that. After a
+// awaitsWALWriter reports whether the postmaster has begun recovery, and has not seen it succeed. After a
 // backend's crash, its files show a leader until recovery has read some WAL, which restore_command may prevent.
-func isRecoveringFromCrash(postmaster int) bool {
+func awaitsWALWriter(postmaster int) bool {
 	has := func(kind string) bool { return findAuxiliaryProcess(postmaster, kind) != 0 }
 	return !has("walwriter") && (has("startup") || has("background writer"))
 }
