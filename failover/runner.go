@@ -304,7 +304,7 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 	}
 	r.updateStoredSync(ctx, in)
 	r.transferRoleIfCutOff(in)
-	step := Next(*in)
+	step := Next(r.withSwitchoverRequest(*in))
 	r.publishStatus(state, in, step)
 	r.advisor.logPersistentProblems(in, r.o.Log.Warn)
 	r.setPollingRate(step)
@@ -406,9 +406,6 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	}
 	in.Sights, in.Acked, in.Unplaced = append(in.Sights, own), slices.Clone(own.Acked), slices.Clone(own.Unplaced)
 	r.addPeerReports(in, state.Self.ID)
-	if r.switchover != nil && r.switchover.epoch == d.Epoch && !r.switchover.canceled.Load() {
-		in.Wish, in.wishedAt = &r.switchover.wish, r.switchover.startedAt
-	}
 	r.atLoss = in.trackLoss(r.atLoss)
 	in.atLoss = r.atLoss
 	r.agents.updateInput(in, state.Decree)

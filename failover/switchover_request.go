@@ -78,6 +78,15 @@ func (r *Runner) finishSwitchover(err error) {
 	}
 }
 
+// withSwitchoverRequest adds the pending request to the planner's input. Call it after checkSwitchoverOutcome,
+// so that a request that was answered does not begin.
+func (r *Runner) withSwitchoverRequest(in Input) Input {
+	if a := r.switchover; a != nil && a.epoch == in.Decree.Epoch {
+		in.Wish, in.wishedAt = &a.wish, a.startedAt
+	}
+	return in
+}
+
 // checkSwitchoverOutcome finishes the pending switchover request once the leader record shows the
 // outcome.
 func (r *Runner) checkSwitchoverOutcome(state *election.State, in *Input) {
@@ -95,7 +104,7 @@ func (r *Runner) checkSwitchoverOutcome(state *election.State, in *Input) {
 		r.finishSwitchover(fmt.Errorf("the switchover did not start within %v: %s", r.o.Drain, r.why))
 	case d.Epoch == a.epoch || d.Leader == "" || d.Change != nil:
 		// The switchover has not begun or is still in progress.
-	case slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.hook.trigger == Switchover }):
+	case slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.hook.trigger != "" }):
 		// The operator may stop the former leader or this proxy next, so the followers must be repointed.
 	case d.Leader == a.leader && d.Timeline != a.timeline:
 		r.finishSwitchover(fmt.Errorf("%s has stopped and was promoted again, on timeline %d; the proxy's log says why", d.Leader, d.Timeline))
