@@ -158,6 +158,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			return c.adviseOnRestoredTarget(n)
 		} else if n != nil && n.stuckOnLock {
 			return n.Address + lockAdvice
+		} else if n != nil && n.isReachable() && n.Refused[PromoteNode] != "" {
+			return fmt.Sprintf("read the log of %s; if its promotion has not begun, run SELECT pg_promote() there as a superuser", n.Address)
 		}
 		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be; if it is permanently lost, run lsnproxy server dead %[1]s", c.Target)
 	}

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -71,17 +72,20 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 		in.Nodes[1].hook.promoteSucceededIn = in.Decree.Epoch
 		if s := in.planPromotion(); !s.Blocked || in.explainAgentFence(&in.Nodes[0], 1, in.Now) == "" {
 			t.Errorf("another run has succeeded, but the former leader may write: %+v", s)
+		} else if advice := in.adviseOnBlockedStep(s); !strings.Contains(advice, "pg_promote()") {
+			t.Errorf("the advice for a running target is %q", advice)
 		}
 	}
 }
 
 func TestSwitchoverRequestWaitsForHooks(t *testing.T) {
 	routine, own := fallbackHookState{running: "repoint"}, fallbackHookState{running: "repoint", trigger: Switchover}
+	aborted := fallbackHookState{running: "repoint", trigger: Returned}
 	for _, c := range []struct {
 		begun bool
 		hook  fallbackHookState
 		waits bool
-	}{{false, routine, true}, {false, fallbackHookState{}, false}, {true, own, true}, {true, routine, false}} {
+	}{{false, routine, true}, {false, fallbackHookState{}, false}, {true, own, true}, {true, aborted, true}, {true, routine, false}} {
 		in := newAgentInput()
 		r := &Runner{switchover: &switchoverRequest{epoch: in.Decree.Epoch, reply: make(chan error, 1)}}
 		in.Nodes[2].hook = c.hook
@@ -90,6 +94,8 @@ func TestSwitchoverRequestWaitsForHooks(t *testing.T) {
 		}
 		if r.checkSwitchoverOutcome(&election.State{Coordinates: true}, in); (r.switchover != nil) != c.waits {
 			t.Errorf("%+v: the request is %+v", c, r.switchover)
+		} else if wish := r.withSwitchoverRequest(*in).Wish; (wish != nil) != (c.waits && !c.begun) {
+			t.Errorf("%+v: the planner gets the request %+v", c, wish)
 		} else if c.waits {
 			r.switchover.canceled.Store(true)
 			if r.checkSwitchoverOutcome(&election.State{Coordinates: true}, in); r.switchover != nil {
