@@ -148,7 +148,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instant, receivedAt func(address string) topology.Instant) topology.Instant {
 	c := in.Decree.Change
 	switch {
-	case c.Target == c.Old, in.isFollowerSinceChange(in.nodeAt(c.Old)):
+	case c.Target == c.Old, in.isFollowerSinceChange(in.nodeAt(c.Old)) && agent.resumedAt <= in.Since:
 		return 0
 	case agent.fencedEpoch == in.Decree.Epoch:
 		return agent.serverLeaseUntil
@@ -168,7 +168,7 @@ func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instan
 }
 
 // isFollowerSinceChange reports whether n, which may be nil, has answered as a follower during the current
-// leader change. Its lease is then void, because an agent never makes a follower writable.
+// leader change. Its lease is then void, unless its agent was told during that change to start it as the leader.
 func (in *Input) isFollowerSinceChange(n *Node) bool {
 	return n != nil && in.isNowFollower(n) && n.Seen >= in.Since
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -74,6 +76,47 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 			t.Errorf("another run has succeeded, but the former leader may write: %+v", s)
 		} else if advice := in.adviseOnBlockedStep(s); !strings.Contains(advice, "pg_promote()") {
 			t.Errorf("the advice for a running target is %q", advice)
+		}
+	}
+}
+
+func TestFormerLeaderResumesAfterAFailedPromoteHook(t *testing.T) {
+	for name, c := range map[string]struct {
+		prepare func(in *Input, target *Node)
+		want    lsn.LSN
+	}{
+		"failed":                  {func(*Input, *Node) {}, 2000},
+		"just failed":             {prepare: func(in *Input, n *Node) { n.hook.promoteFailedAt = in.Now }},
+		"in an earlier change":    {prepare: func(in *Input, _ *Node) { in.Since = in.Now }},
+		"runs again":              {prepare: func(_ *Input, n *Node) { n.hook.running = "promote" }},
+		"succeeded too":           {prepare: func(in *Input, n *Node) { n.hook.promoteSucceededIn = in.Decree.Epoch }},
+		"pg_promote may have run": {prepare: func(in *Input, _ *Node) { in.Requests.Run = 1 }},
+		"promoted":                {prepare: func(_ *Input, n *Node) { n.Follower = false }},
+		"unreachable":             {prepare: func(_ *Input, n *Node) { n.Failed = "timeout" }},
+		"a failover":              {prepare: func(in *Input, _ *Node) { in.Decree.Change.Trigger = Failover }},
+	} {
+		in := newAgentInput()
+		in.setChange(Switchover, Promotion, "n2:5432")
+		in.Decree.Change.End, in.Decree.Change.Position = 1000, 2000
+		target := &in.Nodes[1]
+		target.Refused, target.hook.promoteFailedAt = map[Do]string{PromoteNode: "the hook failed"}, in.Now+1
+		in.Now += topology.Instant(failedHookGrace)
+		c.prepare(in, target)
+		if got := in.buildAgentResponse(&in.Nodes[0], agentproto.Request{Resume: 2}, 0).Resume; got != c.want {
+			t.Errorf("%s: it may resume with the WAL up to %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestPromotionWaitsForAFollowerThatIsResuming(t *testing.T) {
+	in := newAgentInput()
+	in.setChange(Switchover, Promotion, "n2:5432")
+	in.Nodes[0].Follower = true
+	lease := in.Now + topology.Instant(in.Timeout)
+	for resumedAt, want := range map[topology.Instant]topology.Instant{0: 0, in.Since + 1: lease} {
+		agent := agentRecord{heardAt: in.Now, leaseUntil: lease, resumedAt: resumedAt}
+		if got := in.oldLeaderLeaseExpiry(agent, 0, func(string) topology.Instant { return 0 }); got != want {
+			t.Errorf("resumed at %v: the lease ends at %v, want %v", resumedAt, got, want)
 		}
 	}
 }
