@@ -99,3 +99,16 @@ func TestFenceHookPlan(t *testing.T) {
 		}
 	}
 }
+
+func TestFenceHookWaitsForTheAgent(t *testing.T) {
+	in := newAgentInput()
+	in.setChange(Failover, Promotion, "n2:5432")
+	in.Fenced, in.FenceHook.Configured, in.Nodes[1].QuietedIn = true, true, in.Decree.Epoch
+	if s := in.planPromotion(); s.Do != RunFenceHook {
+		t.Errorf("without a lease: %+v", s)
+	}
+	in.OldLeaderLease = in.Now + 1
+	if s := in.planPromotion(); s.Do != Wait {
+		t.Errorf("during the lease: %+v", s)
+	}
+}
