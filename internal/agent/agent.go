@@ -176,8 +176,7 @@ func (a *agent) observeServer() {
 // prepareForExit leaves the server in a state that is safe without an agent: it is not suspended,
 // and a leader has its start guard, except during a maintenance window.
 func (a *agent) prepareForExit() error {
-	a.observeServer()
-	s, _ := a.snapshot()
+	s := a.awaitEndOfRecovery()
 	switch {
 	case s.isSuspended():
 		return a.stopLeader(&s)
@@ -186,4 +185,15 @@ func (a *agent) prepareForExit() error {
 		return a.writeGuard(&s)
 	}
 	return nil
+}
+
+// awaitEndOfRecovery returns the current state. It waits while the server becomes a leader and needs no fence.
+func (a *agent) awaitEndOfRecovery() state {
+	for ; ; time.Sleep(lockFileInterval) {
+		a.observeServer()
+		s, _ := a.snapshot()
+		if fence, _ := s.explainFence(time.Now()); !s.active || !s.verified || !s.server.becomesLeader || fence != "" {
+			return s
+		}
+	}
 }

@@ -36,7 +36,6 @@ type situation struct {
 	guard        guard // valid if hasGuard is set
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
 	hasLeftovers bool  // such a server may have files that only a rejoin deals with
-	endsRecovery bool  // the server is a leader without a guard, and has not started its WAL writer yet
 	backlog      backlogState
 
 	busy        bool // an operator's lsnproxy command is working on the data directory
@@ -118,7 +117,7 @@ func (s *situation) planForLeader() (action, string) {
 	switch {
 	case s.server.pid == 0:
 		return stopLeader, "backends have outlived the postmaster"
-	case s.isSuspended() && s.order.Fence != "" && (s.order.OtherLeader != "" || s.order.Dead):
+	case s.isSuspended() && s.order.Fence != "" && (s.order.OtherLeader != "" || s.order.Dead || s.server.becomesLeader):
 		return stopLeader, s.order.Fence
 	case s.isSuspended() && s.now.Sub(s.suspendedAt) >= suspendedTimeouts*s.timeout:
 		return stopLeader, "its lease has not returned"
@@ -126,8 +125,7 @@ func (s *situation) planForLeader() (action, string) {
 		return removeSignal, "a promotion can leave it behind"
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
-	case s.server.starting: // it may not have looked for standby.signal yet
-	case s.endsRecovery: // with a guard, the end of a promotion would look like a crash
+	case s.server.becomesLeader: // the guard must wait
 	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown && !s.guard.Rival && !s.order.Bystander:
 		if s.server.hasStandbySignal {
 			return removeGuard, "in a maintenance window the leader may restart as the leader"

@@ -24,6 +24,7 @@ func TestPlanRepair(t *testing.T) {
 	unguarded := func(s *situation) { s.hasGuard, s.server.hasStandbySignal = false, false }
 	follower := func(s *situation) { s.hasGuard = false }
 	refused := func(s *situation) { s.refused = true }
+	recovering := func(s *situation) { s.server.becomesLeader = true }
 	suspended := func(s *situation) { s.suspendedAt = now.Add(-time.Second) }
 	isolated := func(s *situation) { s.orderedAt = now.Add(-time.Minute) }
 	bystander := func(s *situation) { s.order.Bystander, s.order.Timeline = true, 1 }
@@ -54,7 +55,9 @@ func TestPlanRepair(t *testing.T) {
 		{"that change has just begun", changes{stuck, running, func(s *situation) { s.order.Timeline, s.repairedAt = 2, now }}, doNothing},
 		{"archiving after the promotion", changes{stuck, running, replaced}, rejoin},
 		{"a new leader", changes{unguarded}, writeGuard},
-		{"the end of its promotion", changes{unguarded, func(s *situation) { s.endsRecovery = true }}, doNothing},
+		{"the end of its promotion", changes{unguarded, recovering}, doNothing},
+		{"fenced during its recovery", changes{unguarded, recovering, suspended, func(s *situation) { s.order.Fence = "chosen" }}, stopLeader},
+		{"without a lease during its recovery", changes{unguarded, recovering, suspended, isolated}, doNothing},
 		{"a node was added", changes{func(s *situation) { s.others = []string{"n4:1"} }}, writeGuard},
 		{"not verified", changes{replaced, func(s *situation) { s.verified = false }}, verify},
 		{"observe mode", changes{observe, replaced, stopped, unguarded}, doNothing},
@@ -414,5 +417,14 @@ func TestRejoinEndsInAWindow(t *testing.T) {
 	must(t, r.checkNoWindow())
 	if r.state.order.Maintenance = true; r.checkNoWindow() == nil {
 		t.Error("it goes on")
+	}
+}
+
+func TestFenceOfARecoveringLeaderIsConfirmedOnlyWithItsGuard(t *testing.T) {
+	for server, want := range map[serverState]uint64{{writable: true}: 7, {writable: true, becomesLeader: true}: 0, {hasStandbySignal: true}: 7} {
+		s := state{verified: true, server: server, suspendedAt: time.Now(), order: agentproto.Response{Epoch: 7, Fence: "chosen"}}
+		if got := s.buildRequest(time.Now()).FencedEpoch; got != want {
+			t.Errorf("%+v: confirmed epoch %d, want %d", server, got, want)
+		}
 	}
 }

@@ -35,10 +35,12 @@ type serverState struct {
 	// such a server have outlived their postmaster.
 	writable bool
 	ready    bool   // the server accepts connections
-	starting bool   // it does not accept them yet
 	stopping bool   // it is shutting down
 	clean    bool   // the server was shut down cleanly
 	timeline uint32 // the newest timeline that has WAL; set unless the server runs in recovery
+	// becomesLeader is set while a writable server starts, recovers or ends its promotion. It cannot be guarded without a
+	// stop: it may not have looked for standby.signal yet, and with that file it would pass for a follower.
+	becomesLeader bool
 	// shutDownLSN is the start of the shutdown checkpoint of a leader that has written one. The server
 	// may still be sending and archiving WAL.
 	shutDownLSN lsn.LSN
@@ -73,7 +75,7 @@ func readServerState(data string) (s serverState) {
 	lock := readLockFile(data)
 	pid, status := parseLockFile(string(lock))
 	if s.dir = identifyDirectory(data); s.dir.isServerProcess(pid) {
-		s.pid, s.ready, s.starting, s.stopping = pid, status == "ready", status == "starting", status == "stopping"
+		s.pid, s.ready, s.stopping = pid, status == "ready", status == "stopping"
 	}
 	signal, err := os.Stat(filepath.Join(data, guardFile))
 	s.hasStandbySignal = err == nil
@@ -92,8 +94,10 @@ func readServerState(data string) (s serverState) {
 	}
 	if s.pid != 0 {
 		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.ready && s.hasStandbySignal && awaitsWALWriter(s.pid))
-		recovers := s.starting || s.ready && control.state == controlInCrashRecovery
+		starting := status == "starting"
+		recovers := starting || s.ready && control.state == controlInCrashRecovery
 		s.writable = leads || recovers && !s.hasStandbySignal && !s.isRestoring
+		s.becomesLeader = s.writable && (starting || s.ready && !s.hasStandbySignal && awaitsWALWriter(s.pid))
 	} else {
 		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(s.dir, lock)
 	}

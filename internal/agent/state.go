@@ -188,7 +188,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	} else {
 		r.InRecovery = s.verified && s.server.ready
 	}
-	if s.verified && s.order.Fence != "" && (s.isSuspended() || !s.server.writable && s.server.hasStandbySignal) {
+	if s.verified && s.order.Fence != "" && (s.isSuspended() && !s.server.becomesLeader || !s.server.writable && s.server.hasStandbySignal) {
 		r.FencedEpoch = s.order.Epoch
 	}
 	if s.verified && s.order.ShutDown && s.server.hasStandbySignal {
