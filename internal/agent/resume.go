@@ -37,8 +37,8 @@ func (r *repairer) restartAsLeader(ctx context.Context) error {
 	if err := removeStandbySignal(r.Data); err != nil {
 		return err
 	}
-	if r.recoverInPlace(ctx) {
-		return nil
+	if leads, err := r.recoverInPlace(ctx); leads || err != nil {
+		return err
 	}
 	if err := errors.Join(context.Cause(ctx), killServer(r.Data)); err != nil {
 		return err
@@ -49,13 +49,16 @@ func (r *repairer) restartAsLeader(ctx context.Context) error {
 // recoverInPlace waits for a postmaster that runs recovery, and reports whether it has become the leader.
 // If that recovery has seen the guard, it makes it begin again, as after the crash of any process. A new
 // postmaster is only the second choice, because an error in the configuration would keep it from starting.
-func (r *repairer) recoverInPlace(ctx context.Context) bool {
+func (r *repairer) recoverInPlace(ctx context.Context) (leads bool, err error) {
 	server := readServerState(r.Data)
 	postmaster := server.pid
 	first, crashed := findAuxiliaryProcess(postmaster, "startup"), false // only this one can have seen the guard
 	for active := time.Now(); first != 0 && ctx.Err() == nil && server.dir.isServerProcess(postmaster); sleep(ctx, 20*time.Millisecond, nil) {
 		if findAuxiliaryProcess(postmaster, "walwriter") != 0 {
-			return true
+			return true, nil
+		}
+		if now, _ := r.snapshot(); now.order.Fence != "" { // until redo begins, the fence takes the server for a follower
+			return false, errors.New(now.order.Fence)
 		}
 		startup, writer := findAuxiliaryProcess(postmaster, "startup"), findAuxiliaryProcess(postmaster, "background writer")
 		// This state shows that the guard was seen, and that redo has begun. Before that, the postmaster
@@ -66,8 +69,8 @@ func (r *repairer) recoverInPlace(ctx context.Context) bool {
 		if startup != 0 && len(pgproc.ListChildren(startup)) == 0 && !(crashed && startup == first) {
 			active = time.Now()
 		} else if time.Since(active) > r.situation.timeout/3 {
-			return false // restore_command hangs, has made the recovery fail, or has hidden the crash from it
+			return false, nil // restore_command hangs, has made the recovery fail, or has hidden the crash from it
 		}
 	}
-	return false
+	return false, nil
 }
