@@ -41,8 +41,8 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		// The promotion waits for the target's agent, so a switchover tells it during the shutdown.
 		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(shuttingDown && in.isServerAt(n, c.Want))
 		response.TargetLost = c != nil && c.Phase == Promotion && in.isTargetLost(in.nodeAt(c.Target))
-		if in.mayResumeDuringChange(n, request) {
-			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline), c.Position)
+		if in.mayResumeDuringFailover(n, request) {
+			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline))
 		}
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" {
@@ -56,30 +56,17 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	return response
 }
 
-// mayResumeDuringChange reports whether the former leader may start as the leader again, because no other
-// server can be promoted. A promotion would wait for its lease.
-func (in *Input) mayResumeDuringChange(n *Node, request agentproto.Request) bool {
+// mayResumeDuringFailover reports whether a former leader with a locked catalog may start as the leader again. Its
+// followers usually hold the same lock, so that no server can be promoted. A promotion would wait for its lease.
+func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bool {
 	c := in.Decree.Change
 	switch {
-	case c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
+	case !request.StuckOnLock || n.isReachable() || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
 		return false
-	case c.End == 0 || c.Adopt != "" || in.findPromotedRival() != nil: // without End, its WAL cannot be checked
-		return false
-	}
-	locked := c.Phase == Fence && request.StuckOnLock && !n.isReachable() // its followers usually hold the same lock
-	return (locked || in.isSwitchoverFailingAtHook()) && in.explainAgentFence(n, c.Timeline, in.Now) == ""
-}
-
-// isSwitchoverFailingAtHook reports whether the promote hook of a switchover has failed, and half of failedHookGrace
-// has passed. The other half lets the former leader start, still read-only, so that planPromotion can restore it.
-func (in *Input) isSwitchoverFailingAtHook() bool {
-	c := in.Decree.Change
-	if c.Trigger != Switchover || c.Phase != Promotion || !in.hasTargetRefusedPromotion() || in.Requests.Run != 0 {
+	case c.Phase != Fence || c.End == 0 || c.Adopt != "" || in.findPromotedRival() != nil: // without End, its WAL cannot be checked
 		return false
 	}
-	target := in.nodeAt(c.Target)
-	failedAt := target.hook.promoteFailedAt
-	return !target.hasRunningHook() && failedAt > in.Since && in.Now.Since(failedAt) >= failedHookGrace/2
+	return in.explainAgentFence(n, c.Timeline, in.Now) == ""
 }
 
 // findRequiredWAL returns how much WAL the recorded leader must still have in order to start as the

@@ -128,7 +128,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	switch {
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
-		n.InRecovery, n.stuckOnLock = r.latest.InRecovery, r.latest.StuckOnLock
+		n.InRecovery, n.stuckOnLock, n.wouldResume = r.latest.InRecovery, r.latest.StuckOnLock, r.latest.Resume
 		n.CanShutDown, n.ShutDownLSN = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem
@@ -148,7 +148,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instant, receivedAt func(address string) topology.Instant) topology.Instant {
 	c := in.Decree.Change
 	switch {
-	case c.Target == c.Old, in.isFollowerSinceChange(in.nodeAt(c.Old)) && agent.resumedAt <= in.Since:
+	case c.Target == c.Old, in.isFollowerSinceChange(in.nodeAt(c.Old)):
 		return 0
 	case agent.fencedEpoch == in.Decree.Epoch:
 		return agent.serverLeaseUntil
@@ -168,7 +168,7 @@ func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instan
 }
 
 // isFollowerSinceChange reports whether n, which may be nil, has answered as a follower during the current
-// leader change. Its lease is then void, unless its agent was told during that change to start it as the leader.
+// leader change. Its lease is then void, because an agent never makes a follower writable.
 func (in *Input) isFollowerSinceChange(n *Node) bool {
 	return n != nil && in.isNowFollower(n) && n.Seen >= in.Since
 }

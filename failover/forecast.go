@@ -147,21 +147,10 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return in.adviseOnMissingOrDuplicateLeader()
 	case c.Phase == Promotion && s.Phase == Fence:
 		return fmt.Sprintf("repair the fence hook, which is retried; or make sure that %s is stopped, and run SELECT pg_promote() on %s", c.Old, c.Target)
+	case c.Phase == Promotion && c.Trigger == Switchover && in.hasTargetRefusedPromotion():
+		return "wait, because the switchover may be abandoned; if it is still blocked after 30 s: " + in.adviseOnBlockedPromotion()
 	case c.Phase == Promotion:
-		if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
-			if n := in.nodeAt(c.Target); n != nil && n.Follower {
-				grants = append(grants, "if no server accepts writes, first run SELECT pg_promote() on "+c.Target+" as a superuser")
-			}
-			return strings.Join(grants, "; ")
-		}
-		if n := in.nodeAt(c.Target); n != nil && n.isReachable() && c.isTargetBehind(n) {
-			return c.adviseOnRestoredTarget(n)
-		} else if n != nil && n.stuckOnLock {
-			return n.Address + lockAdvice
-		} else if n != nil && n.isReachable() && n.Refused[PromoteNode] != "" {
-			return fmt.Sprintf("read the log of %s; if its promotion has not begun, run SELECT pg_promote() there as a superuser", n.Address)
-		}
-		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be; if it is permanently lost, run lsnproxy server dead %[1]s", c.Target)
+		return in.adviseOnBlockedPromotion()
 	}
 	var advice []string
 	if c.Restored != "" {

@@ -7,7 +7,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
-	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -70,6 +69,8 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 		in.Requests, in.Nodes[1].hook.promoteFailedAt = PromotionRequests{}, in.Now-topology.Instant(waited)
 		if s := in.planPromotion(); s.Blocked == restores || (s.Decree.Leader == "n1:5432") != restores {
 			t.Errorf("after %v: %+v", waited, s)
+		} else if advice := in.adviseOnBlockedStep(s); s.Blocked && !strings.HasPrefix(advice, "wait") {
+			t.Errorf("the advice is %q, although the former leader is about to be restored", advice)
 		}
 		in.Nodes[1].hook.promoteSucceededIn = in.Decree.Epoch
 		if s := in.planPromotion(); !s.Blocked || in.explainAgentFence(&in.Nodes[0], 1, in.Now) == "" {
@@ -80,43 +81,42 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 	}
 }
 
-func TestFormerLeaderResumesAfterAFailedPromoteHook(t *testing.T) {
-	for name, c := range map[string]struct {
-		prepare func(in *Input, target *Node)
-		want    lsn.LSN
-	}{
-		"failed":                  {func(*Input, *Node) {}, 2000},
-		"just failed":             {prepare: func(in *Input, n *Node) { n.hook.promoteFailedAt = in.Now }},
-		"in an earlier change":    {prepare: func(in *Input, _ *Node) { in.Since = in.Now }},
-		"runs again":              {prepare: func(_ *Input, n *Node) { n.hook.running = "promote" }},
-		"succeeded too":           {prepare: func(in *Input, n *Node) { n.hook.promoteSucceededIn = in.Decree.Epoch }},
-		"pg_promote may have run": {prepare: func(in *Input, _ *Node) { in.Requests.Run = 1 }},
-		"promoted":                {prepare: func(_ *Input, n *Node) { n.Follower = false }},
-		"unreachable":             {prepare: func(_ *Input, n *Node) { n.Failed = "timeout" }},
-		"a failover":              {prepare: func(in *Input, _ *Node) { in.Decree.Change.Trigger = Failover }},
+func TestShutDownLeaderIsRestoredAfterAFailedPromoteHook(t *testing.T) {
+	for name, prepare := range map[string]func(in *Input, old, target *Node){
+		"restored":             func(*Input, *Node, *Node) {},
+		"the hook just failed": func(in *Input, _, n *Node) { n.hook.promoteFailedAt = in.Now },
+		"the target is down":   func(_ *Input, _, n *Node) { n.Failed = "timeout" },
+		"it is down":           func(_ *Input, old, _ *Node) { old.Failed = "timeout" },
+		"it lacks WAL":         func(_ *Input, old, _ *Node) { old.Replayed-- },
+		"a later timeline":     func(_ *Input, old, _ *Node) { old.Timeline++ },
+		"its agent declines":   func(_ *Input, old, _ *Node) { old.wouldResume = 0 },
+		"a failover":           func(in *Input, _, _ *Node) { in.Decree.Change.Trigger = Failover },
 	} {
 		in := newAgentInput()
 		in.setChange(Switchover, Promotion, "n2:5432")
-		in.Decree.Change.End, in.Decree.Change.Position = 1000, 2000
-		target := &in.Nodes[1]
-		target.Refused, target.hook.promoteFailedAt = map[Do]string{PromoteNode: "the hook failed"}, in.Now+1
-		in.Now += topology.Instant(failedHookGrace)
-		c.prepare(in, target)
-		if got := in.buildAgentResponse(&in.Nodes[0], agentproto.Request{Resume: 2}, 0).Resume; got != c.want {
-			t.Errorf("%s: it may resume with the WAL up to %v, want %v", name, got, c.want)
+		old, target := &in.Nodes[0], &in.Nodes[1]
+		in.Fenced, in.Decree.Change.Position = true, 2000
+		old.Follower, old.Replayed, old.wouldResume = true, 2000, 2
+		target.Refused, target.hook.promoteFailedAt = map[Do]string{PromoteNode: "the hook failed"}, in.Now-topology.Instant(failedHookGrace)
+		prepare(in, old, target)
+		if s := in.planPromotion(); (s.Decree.Leader == old.Address) != (name == "restored") {
+			t.Errorf("%s: %+v", name, s)
+		}
+		if in.buildAgentResponse(old, agentproto.Request{Resume: 2}, 0).Resume != 0 {
+			t.Errorf("%s: it may resume before it is the leader", name)
 		}
 	}
 }
 
-func TestPromotionWaitsForAFollowerThatIsResuming(t *testing.T) {
-	in := newAgentInput()
-	in.setChange(Switchover, Promotion, "n2:5432")
-	in.Nodes[0].Follower = true
-	lease := in.Now + topology.Instant(in.Timeout)
-	for resumedAt, want := range map[topology.Instant]topology.Instant{0: 0, in.Since + 1: lease} {
-		agent := agentRecord{heardAt: in.Now, leaseUntil: lease, resumedAt: resumedAt}
-		if got := in.oldLeaderLeaseExpiry(agent, 0, func(string) topology.Instant { return 0 }); got != want {
-			t.Errorf("resumed at %v: the lease ends at %v, want %v", resumedAt, got, want)
+func TestRestoredLeaderGetsTimeToResume(t *testing.T) {
+	for silent, want := range map[time.Duration]Do{0: Wait, time.Minute: Decide} {
+		in := newAgentInput()
+		in.Nodes[0].Follower, in.Nodes[0].wouldResume = true, 2
+		outdated := Sight{Leader: in.Decree.Leader, Timeline: 2, Silent: time.Minute}
+		in.Voters, in.Sights = 3, []Sight{outdated, outdated, outdated}
+		in.Sights[0].Silent = silent
+		if s, _ := in.detectLeaderLoss(); s.Do != want {
+			t.Errorf("after %v: %+v", silent, s)
 		}
 	}
 }

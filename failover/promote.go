@@ -38,7 +38,7 @@ func (in *Input) planPromotion() Step {
 		return in.restoreOldLeader(c.Old + " has restarted as the leader of its timeline")
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && in.isOldLeaderBack():
+	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && (in.isOldLeaderBack() || in.canUndoShutdown()):
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
@@ -61,6 +61,28 @@ func (in *Input) planPromotion() Step {
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until its agent expects the promotion"}
 	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
+}
+
+// adviseOnBlockedPromotion returns the remedy for a Step of planPromotion that is blocked.
+func (in *Input) adviseOnBlockedPromotion() string {
+	c := in.Decree.Change
+	n := in.nodeAt(c.Target)
+	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
+		if n != nil && n.Follower {
+			grants = append(grants, "if no server accepts writes, first run SELECT pg_promote() on "+c.Target+" as a superuser")
+		}
+		return strings.Join(grants, "; ")
+	}
+	switch {
+	case n == nil:
+	case n.isReachable() && c.isTargetBehind(n):
+		return c.adviseOnRestoredTarget(n)
+	case n.stuckOnLock:
+		return n.Address + lockAdvice
+	case n.isReachable() && n.Refused[PromoteNode] != "":
+		return fmt.Sprintf("read the log of %s; if its promotion has not begun, run SELECT pg_promote() there as a superuser", n.Address)
+	}
+	return fmt.Sprintf("start %s: it may already be promoted, so no other node can be; if it is permanently lost, run lsnproxy server dead %[1]s", c.Target)
 }
 
 // hasReplayStopped reports whether a follower's receive and replay LSNs have been unchanged for a

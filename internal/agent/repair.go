@@ -207,7 +207,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs = false // it has run since, and an operator may have stopped it
 	}
 	if next == resumeLeader {
-		s.resumeFailed, s.resumedAt = err != nil, [2]time.Time{s.repairedAt, s.resumedAt[0]}
+		if s.resumeFailed = err != nil; s.guard.ShutDownPID == 0 { // an abandoned switchover is no crash
+			s.resumedAt = [2]time.Time{s.repairedAt, s.resumedAt[0]}
+		}
 	} else {
 		s.startFailed, s.cannotRejoin = err != nil, errors.As(err, new(rejoiner.NotBegunError)) && !errors.Is(err, rejoiner.ErrForeignWAL)
 		s.lacksRoom = errors.Is(err, syscall.ENOSPC) && r.newRejoin("").HasUnarchivedWAL()
