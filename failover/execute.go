@@ -384,19 +384,19 @@ func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) err
 	if err != nil || refused == nil && tag.RowsAffected() == 0 {
 		return markRefusedPromotion(err)
 	}
-	return awaitEndOfRecovery(ctx, conn)
-}
-
-// awaitEndOfRecovery waits for a promotion. With summarize_wal and archiving, that waits for the WAL
-// summarizer, which sleeps for up to 30 s on a quiet server. A reload wakes it.
-func awaitEndOfRecovery(ctx context.Context, conn *pgx.Conn) error {
-	var summarizes bool
-	if err := conn.QueryRow(ctx, `SELECT current_setting('summarize_wal', true) IS NOT DISTINCT FROM 'on'
- AND has_function_privilege('pg_reload_conf()', 'EXECUTE')`).Scan(&summarizes); err != nil {
+	if err := keepSummarizerAwake(ctx, conn); err != nil {
 		return err
 	}
-	if !summarizes {
-		return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
+	return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
+}
+
+// keepSummarizerAwake reloads a server that has summarize_wal until it is promoted. With archiving, a promotion
+// waits for the WAL summarizer, which sleeps for up to 30 s on a quiet server.
+func keepSummarizerAwake(ctx context.Context, conn *pgx.Conn) error {
+	var summarizes bool
+	if err := conn.QueryRow(ctx, `SELECT current_setting('summarize_wal', true) IS NOT DISTINCT FROM 'on'
+ AND has_function_privilege('pg_reload_conf()', 'EXECUTE')`).Scan(&summarizes); err != nil || !summarizes {
+		return err
 	}
 	for done := false; ; time.Sleep(200 * time.Millisecond) { // pg_sleep would hold a snapshot, which blocks replay
 		if err := conn.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() FROM pg_reload_conf()").Scan(&done); err != nil || done {

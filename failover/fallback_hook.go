@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -39,6 +41,13 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 	}
 	p.recordHookStart(event)
 	r.hooks.running.Go(func() { // Runner.Close waits for it
+		if s.Do == PromoteNode {
+			ctx, cancel := context.WithCancel(r.ctx)
+			defer cancel()
+			r.hooks.running.Go(func() { // a failure only makes the promotion slower
+				_ = r.withConn(ctx, s.Node, func(conn *pgx.Conn) error { return keepSummarizerAwake(ctx, conn) })
+			})
+		}
 		err := r.hooks.run(context.Background(), event)
 		if err != nil {
 			err = fmt.Errorf("%w; hook %s also failed: %w", sqlErr, event.Hook, err)
