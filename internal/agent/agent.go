@@ -74,6 +74,8 @@ func Run(ctx context.Context, o Options) error {
 			s.foreignWALOn, s.foreignWALProblem = g.Timeline, "the last self-test has failed: "+rejoiner.ErrForeignWAL.Error()
 		}
 		s.verified = (s.server.pid != 0 || s.server.writable) && a.wasVerifiedBefore()
+	} else if a.state.server.becomesLeader { // it must be fenced before it accepts a login
+		a.state.verified = a.wasVerifiedBefore()
 	}
 	var all sync.WaitGroup
 	for _, url := range a.Proxies {

@@ -57,8 +57,8 @@ func (r *repairer) recoverInPlace(ctx context.Context) (leads bool, err error) {
 		if findAuxiliaryProcess(postmaster, "walwriter") != 0 {
 			return true, nil
 		}
-		if now, _ := r.snapshot(); now.order.Fence != "" { // until redo begins, the fence takes the server for a follower
-			return false, errors.New(now.order.Fence)
+		if now, _ := r.snapshot(); !now.hasLease(time.Now()) { // until redo begins, the fence takes the server for a follower
+			return false, errors.New("its lease has ended")
 		}
 		startup, writer := findAuxiliaryProcess(postmaster, "startup"), findAuxiliaryProcess(postmaster, "background writer")
 		// This state shows that the guard was seen, and that redo has begun. Before that, the postmaster

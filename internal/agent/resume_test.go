@@ -5,19 +5,31 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 )
 
-func TestRecoveryInPlaceEndsWhenAnotherServerIsChosen(t *testing.T) {
+func TestRecoveryInPlaceEndsWithItsLease(t *testing.T) {
 	s := startSite(t, failover.Observe)
 	a, err := newAgent(Options{Data: s.nodes[1].DataDir()})
 	must(t, err)
 	r := repairer{agent: a}
 	r.situation.timeout = time.Minute
 	must(t, removeStandbySignal(a.Data))
-	for _, fence := range []string{"chosen", ""} {
-		a.state.order.Fence = fence
-		if leads, err := r.recoverInPlace(t.Context()); leads != (fence == "") || (err == nil) != leads {
-			t.Fatalf("with the fence %q: leads is %v, the error is %v", fence, leads, err)
+	for _, lease := range []time.Duration{0, time.Hour} {
+		a.state.leaseUntil = time.Now().Add(lease)
+		if leads, err := r.recoverInPlace(t.Context()); leads != (lease > 0) || (err == nil) != leads {
+			t.Fatalf("with a lease of %v: leads is %v, the error is %v", lease, leads, err)
+		}
+	}
+}
+
+func TestRepeatedOrderWakesTheFenceOnceTheServerIsWritable(t *testing.T) {
+	now := time.Now()
+	s := state{order: agentproto.Response{Coordinator: true, Promote: true, Fence: "chosen"}, orderedAt: now}
+	s.recordServerState(serverState{pid: 1, writable: true}, now)
+	for _, want := range []bool{true, false} {
+		if now = now.Add(time.Millisecond); s.recordResponse(s.order, now, now) != want {
+			t.Errorf("the order wakes the fence: %v, want %v", !want, want)
 		}
 	}
 }

@@ -105,6 +105,7 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 		return false
 	}
 	was := s.order
+	fenceApplies := r.Fence != "" && s.server.writable && !s.orderedAt.After(s.serverChanged) // see explainFence
 	s.order, s.orderedAt, s.active, s.others = r, sentAt, r.Promote, r.Others
 	lowered := r.Timeout > 0 && r.Timeout < s.timeout
 	if r.Timeout > 0 {
@@ -118,7 +119,7 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 	} else if r.Lease > 0 && s.extendLease(sentAt, r.Lease) {
 		s.grantedAt = sentAt
 	}
-	return lowered || r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance || r.Bystander != was.Bystander ||
+	return lowered || fenceApplies || r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance || r.Bystander != was.Bystander ||
 		r.ShutDown != was.ShutDown || r.Recording != was.Recording || (r.Resume == 0) != (was.Resume == 0) || r.Lease > 0 && s.isSuspended()
 }
 
