@@ -178,24 +178,24 @@ func (a *agent) observeServer() {
 // prepareForExit leaves the server in a state that is safe without an agent: it is not suspended,
 // and a leader has its start guard, except during a maintenance window.
 func (a *agent) prepareForExit() error {
-	s := a.awaitEndOfRecovery()
+	a.observeServer()
+	s, _ := a.snapshot()
 	switch {
 	case s.isSuspended():
 		return a.stopLeader(&s)
 	case !s.active || !s.verified || s.hasCurrentOrder(time.Now()) && s.order.Maintenance:
 	case s.server.writable, s.leaderPID != 0 && (s.server.isStoppedLeader() || s.server.pid == s.leaderPID && s.server.stopping):
+		a.awaitEndOfRecovery(&s)
 		return a.writeGuard(&s)
 	}
 	return nil
 }
 
-// awaitEndOfRecovery returns the current state. It waits while the server becomes a leader and needs no fence.
-func (a *agent) awaitEndOfRecovery() state {
-	for ; ; time.Sleep(lockFileInterval) {
-		a.observeServer()
-		s, _ := a.snapshot()
-		if fence, _ := s.explainFence(time.Now()); !s.active || !s.verified || !s.server.becomesLeader || fence != "" {
-			return s
+// awaitEndOfRecovery waits while the server becomes a leader, but not beyond its lease.
+func (a *agent) awaitEndOfRecovery(s *state) {
+	for ; readServerState(a.Data).becomesLeader; time.Sleep(lockFileInterval) {
+		if fence, _ := s.explainFence(time.Now()); fence != "" || !s.server.writable {
+			return
 		}
 	}
 }
