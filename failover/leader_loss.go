@@ -31,8 +31,10 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 		return Step{Phase: Agree, Node: leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			leader, n.Address, n.Heard)}, true
 	}
+	n := in.nodeAt(leader)
 	// Right after an abandoned switchover, the other proxies' reports still include the time of that switchover.
-	if n := in.nodeAt(leader); n.Resumed != 0 && in.Now.Since(n.Resumed) < in.Timeout || n.wouldResume != 0 && in.isNowFollower(n) && own.Silent < in.Timeout {
+	aboutToResume := n.wouldResume != 0 && in.isNowFollower(n) && own.Silent < in.Timeout
+	if aboutToResume || n.Resumed != 0 && in.Now.Since(n.Resumed) < in.Timeout {
 		return Step{Phase: Suspect, Node: leader, Why: "its agent is starting it as the leader again"}, true
 	}
 	return in.beginAutomaticFailover(fmt.Sprintf("%s has not answered %d of %d proxies for %v", leader, silent, in.Voters, in.Timeout)), true
