@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -43,7 +44,7 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 	r.hooks.running.Go(func() { // Runner.Close waits for it
 		if s.Do == PromoteNode {
 			ctx, cancel := context.WithCancel(r.ctx)
-			defer cancel()
+			defer time.AfterFunc(failedActionRetryDelay(s.Do, ""), cancel) // the hook need not wait for the promotion
 			r.hooks.running.Go(func() { // a failure only makes the promotion slower
 				_ = r.withConn(ctx, s.Node, func(conn *pgx.Conn) error { return keepSummarizerAwake(ctx, conn) })
 			})
