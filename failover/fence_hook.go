@@ -37,6 +37,9 @@ func (in *Input) planFenceHook(target *Node) (Step, bool) {
 		return in.restoreOldLeader(c.Old + " is reachable again, and the fence hook failed: " + hook.Failure), true
 	case s.Blocked && in.Now.Since(hook.Ended) < in.Timeout:
 		return s, true
+	case hook.Ended == 0 && old != nil && old.Agent && !old.Guarded && in.Now < in.OldLeaderLease:
+		s.Why = "waiting until its agent has written standby.signal, because the fence hook may reset the host"
+		return s, true
 	case s.Blocked, hook.Ended == 0:
 		s.Do, s.To = RunFenceHook, target.Address
 		return s, true

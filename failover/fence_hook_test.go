@@ -107,8 +107,12 @@ func TestFenceHookWaitsForTheAgent(t *testing.T) {
 	if s := in.planPromotion(); s.Do != RunFenceHook {
 		t.Errorf("without a lease: %+v", s)
 	}
-	in.OldLeaderLease = in.Now + 1
+	in.OldLeaderLease, in.Nodes[0].Agent = in.Now+1, true
 	if s := in.planPromotion(); s.Do != Wait {
 		t.Errorf("during the lease: %+v", s)
+	}
+	in.Nodes[0].Guarded = true
+	if s := in.planPromotion(); s.Do != RunFenceHook {
+		t.Errorf("with a guard: %+v", s)
 	}
 }

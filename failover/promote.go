@@ -51,11 +51,11 @@ func (in *Input) planPromotion() Step {
 	case c.isTargetBehind(n):
 		return in.planForRestoredTarget(n)
 	}
+	if s, ok := in.planFenceHook(n); ok {
+		return s
+	}
 	if in.Now < in.OldLeaderLease {
 		return Step{Phase: Promotion, Node: c.Old, Why: "waiting until the former leader is fenced by its agent, or its lease has expired"}
-	}
-	if s, ok := in.planFenceHook(n); ok { // it may reset the host, so the agent must have guarded the server
-		return s
 	}
 	if in.TargetUninformed {
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until its agent expects the promotion"}

@@ -39,6 +39,7 @@ type situation struct {
 	backlog      backlogState
 
 	busy        bool // an operator's lsnproxy command is working on the data directory
+	toldToStop  bool // someone, such as a fence hook, waits for the suspended server to shut down
 	tampered    bool // another program has changed the stopped server's files
 	interrupted bool // an unfinished rejoin forbids starting the server
 	refused     bool // see rejoiner.WasRefused
@@ -117,7 +118,7 @@ func (s *situation) planForLeader() (action, string) {
 	switch {
 	case s.server.pid == 0:
 		return stopLeader, "backends have outlived the postmaster"
-	case s.isSuspended() && s.order.Fence != "" && (s.order.OtherLeader != "" || s.order.Dead || s.server.becomesLeader):
+	case s.isSuspended() && s.order.Fence != "" && (s.order.OtherLeader != "" || s.order.Dead || s.server.becomesLeader || s.toldToStop):
 		return stopLeader, s.order.Fence
 	case s.isSuspended() && s.now.Sub(s.suspendedAt) >= suspendedTimeouts*s.timeout:
 		return stopLeader, "its lease has not returned"

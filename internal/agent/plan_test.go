@@ -57,6 +57,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"the end of its promotion", changes{unguarded, recovering}, doNothing},
 		{"fenced during its recovery", changes{unguarded, recovering, suspended, func(s *situation) { s.order.Fence = "chosen" }}, stopLeader},
+		{"a fence hook stops it", changes{suspended, func(s *situation) { s.order.Fence, s.toldToStop = "chosen", true }}, stopLeader},
 		{"without a lease during its recovery", changes{unguarded, recovering, suspended, isolated}, doNothing},
 		{"a node was added", changes{func(s *situation) { s.others = []string{"n4:1"} }}, writeGuard},
 		{"not verified", changes{replaced, func(s *situation) { s.verified = false }}, verify},

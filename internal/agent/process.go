@@ -5,6 +5,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -85,4 +86,14 @@ func readProcessStatus(pid int, field string) string {
 	_, rest, _ := strings.Cut(string(status), "\n"+field+":\t")
 	value, _, _ := strings.Cut(rest, "\n")
 	return value
+}
+
+// hasPendingShutdownSignal reports whether a suspended postmaster has been sent one of the signals of pg_ctl stop.
+func hasPendingShutdownSignal(pid int) bool {
+	const signals = 1<<(syscall.SIGTERM-1) | 1<<(syscall.SIGINT-1) | 1<<(syscall.SIGQUIT-1)
+	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status") // empty if the process has exited
+	_, rest, _ := strings.Cut(string(status), "\nShdPnd:\t")
+	mask, _, _ := strings.Cut(rest, "\n")
+	pending, err := strconv.ParseUint(mask, 16, 64)
+	return err == nil && pending&signals != 0
 }

@@ -50,3 +50,20 @@ func TestBackendsOfARunningPostmasterAreNoOrphans(t *testing.T) {
 	eventually(t, "the backends are orphans", func() bool { return readServerState(data).writable })
 	must(t, a.checkNoHiddenServer(nil))
 }
+
+func TestShutdownSignalOfASuspendedServerIsSeen(t *testing.T) {
+	t.Parallel()
+	pid := readServerState(pgtest.Start(t, pgcluster.Options{}).Leader().DataDir()).pid
+	if pid == 0 {
+		t.Fatal("the postmaster was not found")
+	}
+	must(t, syscall.Kill(pid, syscall.SIGSTOP))
+	defer func() { must(t, syscall.Kill(pid, syscall.SIGCONT)) }()
+	eventually(t, "the server is suspended", func() bool { return isProcessSuspended(pid) })
+	for _, signal := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT} {
+		must(t, syscall.Kill(pid, signal))
+		if got := hasPendingShutdownSignal(pid); got != (signal == syscall.SIGINT) {
+			t.Errorf("after %v: %v", signal, got)
+		}
+	}
+}
