@@ -185,7 +185,9 @@ func (s *situation) wantsToResume() bool {
 	switch {
 	case !s.active || !s.verified || !s.hasGuard || s.guard.Rival || s.server.writable || s.server.stopping || s.order.OtherLeader != "" || s.order.ShutDown:
 		return false
-	case s.busy || s.tampered || s.interrupted || s.server.isRestoring || s.resumeFailed || s.now.Sub(s.resumedAt[1]) < crashLoopTimeouts*s.timeout:
+	case s.busy || s.tampered || s.interrupted || s.server.isRestoring || s.resumeFailed:
+		return false
+	case s.guard.ShutDownPID == 0 && s.now.Sub(s.resumedAt[1]) < crashLoopTimeouts*s.timeout:
 		return false
 	}
 	return s.server.pid != 0 || !s.order.Maintenance && s.now.Sub(s.serverChanged) >= s.startDelay()-3*s.pollInterval()

@@ -33,3 +33,13 @@ func TestRepeatedOrderWakesTheFenceOnceTheServerIsWritable(t *testing.T) {
 		}
 	}
 }
+
+func TestRecentCrashesDoNotHoldUpAnAbandonedSwitchover(t *testing.T) {
+	now := time.Now()
+	s := situation{now: now, hasGuard: true, resumedAt: [2]time.Time{now, now}, state: state{active: true, verified: true, timeout: time.Second}}
+	for pid, want := range map[int]bool{0: false, 7: true} {
+		if s.guard.ShutDownPID = pid; s.wantsToResume() != want {
+			t.Errorf("after the shutdown of postmaster %d: %v", pid, !want)
+		}
+	}
+}
