@@ -44,7 +44,8 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 	r.hooks.running.Go(func() { // Runner.Close waits for it
 		if s.Do == PromoteNode {
 			ctx, cancel := context.WithCancel(r.ctx)
-			defer time.AfterFunc(failedActionRetryDelay(s.Do, ""), cancel) // the hook need not wait for the promotion
+			// The promotion may outlast the hook.
+			defer time.AfterFunc(failedActionRetryDelay(s.Do, ""), cancel)
 			r.hooks.running.Go(func() { // a failure only makes the promotion slower
 				_ = r.withConn(ctx, s.Node, func(conn *pgx.Conn) error { return keepSummarizerAwake(ctx, conn) })
 			})
