@@ -185,17 +185,20 @@ func (a *agent) prepareForExit() error {
 		return a.stopLeader(&s)
 	case !s.active || !s.verified || s.hasCurrentOrder(time.Now()) && s.order.Maintenance:
 	case s.server.writable, s.leaderPID != 0 && (s.server.isStoppedLeader() || s.server.pid == s.leaderPID && s.server.stopping):
-		a.awaitEndOfRecovery(&s)
+		if s.server.writable && !a.awaitEndOfRecovery(&s) {
+			return a.stopLeader(&s)
+		}
 		return a.writeGuard(&s)
 	}
 	return nil
 }
 
-// awaitEndOfRecovery waits while the server becomes a leader, but not beyond its lease.
-func (a *agent) awaitEndOfRecovery(s *state) {
+// awaitEndOfRecovery waits while the server becomes a leader. It returns false if the lease ends first.
+func (a *agent) awaitEndOfRecovery(s *state) bool {
 	for ; readServerState(a.Data).becomesLeader; time.Sleep(lockFileInterval) {
-		if fence, _ := s.explainFence(time.Now()); fence != "" || !s.server.writable {
-			return
+		if fence, _ := s.explainFence(time.Now()); fence != "" {
+			return false
 		}
 	}
+	return true
 }
