@@ -81,7 +81,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	if s.shutDownPID == 0 && s.server.stopping && s.guard.ShutDownPID == s.server.pid {
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
 	}
-	s.toldToStop = s.isSuspended() && hasPendingShutdownSignal(s.server.pid)
+	s.toldToStop = s.isSuspended() && (hasPendingShutdownSignal(s.server.pid) || s.server.stopping && s.server.pid != s.shutDownPID)
 	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
 	if s.hasGuard && !s.server.writable {
 		s.backlog.marked = job.HasUnarchivedWAL()

@@ -18,7 +18,7 @@ func (a *agent) stopLeader(s *state) (err error) {
 	if s.server.writable { // otherwise shutDownLeader has written the guard, and the order may concern a later timeline
 		err = a.writeGuard(s)
 	}
-	if s.server.stopping || s.order.OtherLeader != "" { // otherwise its lease could return during the wait
+	if s.server.stopping || hasPendingShutdownSignal(s.server.pid) || s.order.OtherLeader != "" { // otherwise its lease could return during the wait
 		finishArchiveCommand(s.server.pid, s.timeout)
 	}
 	return errors.Join(err, killServer(a.Data))
