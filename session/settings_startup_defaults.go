@@ -179,8 +179,10 @@ func resetsByName(class *route.Class, name string) bool {
 
 // outlastsTxn reports whether statements of this class may have reset the named setting beyond the transaction.
 func outlastsTxn(class *route.Class, name string) bool {
+	// Even without a catalog, Sets lists a reset by name that is not local, unless that list was too long.
+	scopeKnown := resetsByName(class, name) && class.Pin&route.PinSetting == 0
 	return slices.ContainsFunc(strings.Fields(class.Sets), func(changed string) bool {
-		return changed == name || changed == route.AllSettings || changed == route.AnySetting && mayResetSettings(class)
+		return changed == name || changed == route.AllSettings || changed == route.AnySetting && mayResetSettings(class) && !scopeKnown
 	})
 }
 
