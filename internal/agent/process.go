@@ -91,9 +91,6 @@ func readProcessStatus(pid int, field string) string {
 // hasPendingShutdownSignal reports whether a suspended postmaster has been sent one of the signals of pg_ctl stop.
 func hasPendingShutdownSignal(pid int) bool {
 	const signals = 1<<(syscall.SIGTERM-1) | 1<<(syscall.SIGINT-1) | 1<<(syscall.SIGQUIT-1)
-	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status") // empty if the process has exited
-	_, rest, _ := strings.Cut(string(status), "\nShdPnd:\t")
-	mask, _, _ := strings.Cut(rest, "\n")
-	pending, err := strconv.ParseUint(mask, 16, 64)
+	pending, err := strconv.ParseUint(readProcessStatus(pid, "ShdPnd"), 16, 64)
 	return err == nil && pending&signals != 0
 }
