@@ -3,6 +3,7 @@ package agent
 import (
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -34,16 +35,27 @@ func TestShutdownDoesNotWaitForAStalledStandby(t *testing.T) {
 	})
 }
 
-func TestReplacedLeaderFinishesItsArchiveCommand(t *testing.T) {
+func TestFencedLeaderFinishesItsArchiveCommand(t *testing.T) {
 	t.Parallel()
+	for name, end := range map[string]func(*state) error{
+		"replaced":         func(s *state) error { s.order.OtherLeader = "other:5432"; return nil },
+		"shutdown begun":   func(s *state) error { s.server.stopping = true; return nil },
+		"shutdown pending": func(s *state) error { return syscall.Kill(s.server.pid, syscall.SIGINT) },
+	} {
+		t.Run(name, func(t *testing.T) { checkArchiveCommandFinishes(t, end) })
+	}
+}
+
+func checkArchiveCommandFinishes(t *testing.T, end func(*state) error) {
 	const command = "touch begun; until test -e go; do sleep 0.05; done; sleep 0.3; touch ended"
 	n := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"archive_mode": "on", "archive_command": command}}).Leader()
 	s, data := &site{t: t, nodes: []*pgcluster.Node{n}}, n.DataDir()
 	exists := func(name string) bool { _, err := os.Stat(data + "/" + name); return err == nil }
 	eventually(t, "the command runs", func() bool { return s.succeeds(0, "SELECT pg_switch_wal()") && exists("begun") })
 	fenced := &state{server: readServerState(data), timeout: time.Minute, suspendedAt: time.Now()}
-	fenced.order.OtherLeader = "other:5432"
 	must(t, suspendServer(fenced.server.dir))
+	eventually(t, "the server is suspended", func() bool { return isProcessSuspended(fenced.server.pid) })
+	must(t, end(fenced))
 	must(t, n.WriteFile("go", nil))
 	must(t, (&agent{Options: Options{Data: data, Node: n.Addr()}}).stopLeader(fenced))
 	if done, _ := filepath.Glob(data + "/pg_wal/archive_status/*.done"); !exists("ended") || len(done) != 1 {
