@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 )
 
 func runHookScript(ctx context.Context, hook, script string) error {
@@ -47,4 +49,38 @@ func TestChildrenOfAKilledHook(t *testing.T) {
 		}
 		must(t, output.Close())
 	}
+}
+
+// A promotion can outlast its hook. Only a reload wakes the WAL summarizer, which the promotion waits for.
+func TestSummarizerIsWokenAfterAPromoteHookHasEnded(t *testing.T) {
+	t.Parallel()
+	admin := startCluster(t, fastOptions(), twoFollowers)
+	target := admin.nodes[1]
+	conn, err := pgx.Connect(soon(t), target.URL("postgres"))
+	must(t, err)
+	defer conn.Close(t.Context())
+	if conn.PgConn().ParameterStatus("server_version") < "17" {
+		t.Skip("summarize_wal came with PostgreSQL 17")
+	}
+	must(t, target.Set(soon(t), "summarize_wal", "on"))
+	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor", "GRANT EXECUTE ON FUNCTION pg_reload_conf TO failover")
+	must(t, admin.cluster.WaitStreaming(soon(t)))
+	admin.Close()
+	o := fastOptions()
+	o.User, o.NoRecord, o.Hooks.Promote = "failover", true, []string{"true"}
+	w := &testCluster{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
+	w.startProxy()
+	w.awaitLeader(0, 1)
+	w.keepFirstFollowerAhead()
+	must(t, w.nodes[0].Kill())
+	reloads := map[string]bool{}
+	eventually(t, "the server is reloaded between two runs of the hook", func() bool {
+		if hook := w.probeFor(target.Addr()).snapshot().hook; hook.promoteSucceededIn == 0 || hook.running != "" {
+			clear(reloads)
+		}
+		var at string
+		must(t, conn.QueryRow(soon(t), "SELECT pg_conf_load_time()::text").Scan(&at))
+		reloads[at] = true
+		return len(reloads) > 4
+	})
 }
