@@ -86,6 +86,7 @@ func (r *Runner) awaitEffect(ctx context.Context, p *probe, s Step, err error) e
 }
 
 // connectionFailure begins the text in Node.Refused for an action that the server has not refused itself.
+// A timeout does not count, because its early retries would hold up the other steps.
 const connectionFailure = "the connection failed: "
 
 func isConnectionFailure(refusal string) bool { return strings.HasPrefix(refusal, connectionFailure) }
@@ -93,7 +94,7 @@ func isConnectionFailure(refusal string) bool { return strings.HasPrefix(refusal
 func describeFailedAction(err error) string {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	lost := ok && refused.SeverityUnlocalized == "FATAL" || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, new(*net.OpError))
-	if lost || errors.As(err, new(*pgconn.ConnectError)) {
+	if (lost || errors.As(err, new(*pgconn.ConnectError))) && !isTimeout(err) {
 		return connectionFailure + firstLine(err)
 	}
 	return firstLine(err)

@@ -53,7 +53,7 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 		err := r.hooks.run(context.Background(), event)
 		if err != nil {
 			err = fmt.Errorf("%w; hook %s also failed: %w", sqlErr, event.Hook, err)
-			p.recordFailedAction(s.Do, describeFailedAction(err))
+			p.recordFailedAction(s.Do, firstLine(err))
 			if s.Do == ReadOnly {
 				p.recordFailedAction(RunFenceHook, firstLine(err))
 			}

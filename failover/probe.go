@@ -99,7 +99,7 @@ func failedActionRetryDelay(action Do, why string) time.Duration {
 	switch {
 	case action == CreateMarkerSlot || action == SetStandbySlots:
 		return time.Hour
-	case action == PrepareLeader && isConnectionFailure(why): // all writes wait for it
+	case (action == PrepareLeader || action == RepointNode) && isConnectionFailure(why): // commits may wait for it
 		return time.Second
 	}
 	return 10 * time.Second
