@@ -14,16 +14,17 @@ import (
 // the order. The server may be running as a follower, because of its guard.
 func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
 	s := &r.situation
-	if complete, err := r.newRejoin("").HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume); err != nil {
+	complete, err := r.newRejoin("").HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume)
+	r.observeServer()
+	switch now, _ := r.snapshot(); {
+	case now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()): // a promotion renames the last segment
+		return errors.New("a failover has begun meanwhile")
+	case err != nil:
 		return err
-	} else if !complete {
+	case !complete:
 		return fmt.Errorf("it no longer has all the WAL that it wrote on timeline %d, up to %v", s.guard.Timeline, s.order.Resume)
 	}
-	r.observeServer()
-	if now, _ := r.snapshot(); now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()) {
-		return errors.New("a failover has begun meanwhile")
-	}
-	err := r.restartAsLeader(ctx)
+	err = r.restartAsLeader(ctx)
 	if err != nil && !readServerState(r.Data).writable { // the fence deals with a writable one
 		was := s.state
 		was.server.timeline = s.guard.Timeline
