@@ -35,6 +35,7 @@ type situation struct {
 
 	guard        guard // valid if hasGuard is set
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
+	owesGuard    bool  // the agent has removed the guard, and nobody has emptied or restored the directory since
 	hasLeftovers bool  // such a server may have files that only a rejoin deals with
 	backlog      backlogState
 
@@ -88,7 +89,8 @@ func planRepair(s *situation) (action, string) {
 		return doNothing, ""
 	case s.server.pid == 0:
 		return s.holdIfAhead(s.planForStoppedServer())
-	case s.server.stopping && s.server.pid == s.leaderPID && (s.mayRestartAsLeader() || !s.server.hasStandbySignal):
+	case s.server.stopping && s.server.pid == s.leaderPID && (s.mayRestartAsLeader() || !s.server.hasStandbySignal),
+		s.server.singleUser && s.owesGuard:
 		return s.planForStoppingLeader()
 	default:
 		return s.holdIfAhead(s.planForFollower())
@@ -197,7 +199,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	current := s.hasCurrentOrder(s.now)
 	hasLeader := current && s.order.OtherLeader != ""
 	switch {
-	case s.server.isStoppedLeader() && !s.interrupted && !s.tampered:
+	case s.server.isStoppedLeader() && !s.interrupted && (!s.tampered || s.owesGuard && !s.mayRestartAsLeader()):
 		return s.planForStoppingLeader()
 	case s.order.Dead, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""

@@ -38,6 +38,9 @@ func TestPlanRepair(t *testing.T) {
 		s.server.stopping, s.stoppedByUs, s.shutDownAt = true, true, now.Add(-7*time.Second)
 		s.shutDownPID, s.order.Timeline = s.server.pid, 1
 	}
+	tampered := func(s *situation) { s.tampered = true }
+	owed := func(s *situation) { s.owesGuard = true }
+	singleUser := func(s *situation) { s.server = serverState{pid: 7, singleUser: true, system: 1, timeline: 1} }
 	type changes []func(*situation)
 	for _, c := range []struct {
 		name    string
@@ -54,6 +57,11 @@ func TestPlanRepair(t *testing.T) {
 		{"archiving during the next failover", changes{stuck, running, func(s *situation) { s.order.Timeline = 2 }}, stopLeader},
 		{"that change has just begun", changes{stuck, running, func(s *situation) { s.order.Timeline, s.repairedAt = 2, now }}, doNothing},
 		{"archiving after the promotion", changes{stuck, running, replaced}, rejoin},
+		{"changed after the agent removed the guard", changes{stopped, unguarded, tampered, owed, replaced}, writeGuard},
+		{"filled with a copy of a leader", changes{stopped, unguarded, tampered, replaced}, needPerson},
+		{"changed in a maintenance window", changes{stopped, unguarded, tampered, owed, maintenance}, doNothing},
+		{"single-user mode after the agent removed the guard", changes{singleUser, unguarded, owed, replaced}, writeGuard},
+		{"single-user mode after an operator removed it", changes{singleUser, unguarded, replaced}, doNothing},
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"the end of its promotion", changes{unguarded, recovering}, doNothing},
 		{"fenced during its recovery", changes{unguarded, recovering, suspended, func(s *situation) { s.order.Fence = "chosen" }}, stopLeader},

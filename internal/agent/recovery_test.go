@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // holdInRecovery restarts a follower, and keeps it starting until release is called. Without its
@@ -68,4 +70,38 @@ func TestNewAgentFencesARecoveryBeforeItsFirstLogin(t *testing.T) {
 		server := readServerState(next.Data)
 		return server.pid != recovering && server.hasStandbySignal
 	})
+}
+
+func TestPostmasterWithoutAStatusIsStarting(t *testing.T) {
+	t.Parallel()
+	n := pgtest.Start(t, pgcluster.Options{}).Leader()
+	lock := readLockFile(n.DataDir())
+	pid, _ := parseLockFile(string(lock))
+	must(t, n.Freeze()) // it would exit if it saw another process ID in its lock file
+	defer func() { must(t, errors.Join(n.WriteFile("postmaster.pid", lock), n.Thaw())) }()
+	for firstLine, singleUser := range map[int]bool{pid: false, -pid: true} {
+		must(t, n.WriteFile("postmaster.pid", fmt.Appendln(nil, firstLine)))
+		if s := readServerState(n.DataDir()); s.singleUser != singleUser || s.becomesLeader == singleUser || s.timeline != 1 {
+			t.Errorf("with %d in the lock file: %+v", firstLine, s)
+		}
+	}
+}
+
+func TestGuardIsOwedUntilItReturnsOrTheDirectoryIsReplaced(t *testing.T) {
+	for server, want := range map[serverState]bool{
+		{system: 1}:                         true,
+		{system: 1, hasStandbySignal: true}: false,
+		{system: 1, isRestoring: true}:      false,
+		{}:                                  false,
+	} {
+		a, err := newAgent(Options{Data: t.TempDir()})
+		must(t, err)
+		r := repairer{agent: a}
+		r.situation.server.writable = true
+		must(t, r.carryOut(t.Context(), removeGuard, "a restart"))
+		a.state.server = server
+		if r.updateSituation(t.Context()); r.situation.owesGuard != want {
+			t.Errorf("%+v: the guard is owed: %v", server, !want)
+		}
+	}
 }

@@ -78,6 +78,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	s.state, r.situationChanged = r.snapshot()
 	s.now = time.Now()
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
+	s.owesGuard = s.owesGuard && !s.server.hasStandbySignal && s.server.system != 0 && !s.server.isRestoring
 	if s.shutDownPID == 0 && s.server.stopping && s.guard.ShutDownPID == s.server.pid {
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
 	}
@@ -184,6 +185,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		}
 		return os.RemoveAll(filepath.Join(r.Data, recoverySignalFile))
 	case removeGuard:
+		s.owesGuard = true
 		return removeStandbySignal(r.Data)
 	case emptyGuard:
 		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))

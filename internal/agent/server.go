@@ -46,6 +46,7 @@ type serverState struct {
 	shutDownLSN lsn.LSN
 
 	wasFollower       bool // the server last ran in recovery
+	singleUser        bool // pid is a server in single-user mode
 	hasStandbySignal  bool
 	hasRecoverySignal bool
 	hasPromoteSignal  bool
@@ -76,6 +77,7 @@ func readServerState(data string) (s serverState) {
 	pid, status := parseLockFile(string(lock))
 	if s.dir = identifyDirectory(data); s.dir.isServerProcess(pid) {
 		s.pid, s.ready, s.stopping = pid, status == "ready", status == "stopping"
+		s.singleUser = strings.HasPrefix(string(lock), "-")
 	}
 	signal, err := os.Stat(filepath.Join(data, guardFile))
 	s.hasStandbySignal = err == nil
@@ -94,14 +96,14 @@ func readServerState(data string) (s serverState) {
 	}
 	if s.pid != 0 {
 		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.ready && s.hasStandbySignal && awaitsWALWriter(s.pid))
-		starting := status == "starting"
+		starting := status == "starting" || status == "" && !s.singleUser // loading libraries or a TLS key can take long
 		recovers := starting || s.ready && control.state == controlInCrashRecovery
 		s.writable = leads || recovers && !s.hasStandbySignal && !s.isRestoring
 		s.becomesLeader = s.writable && (starting || s.ready && !s.hasStandbySignal && awaitsWALWriter(s.pid))
 	} else {
 		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(s.dir, lock)
 	}
-	if s.writable || s.pid == 0 || s.stopping {
+	if s.writable || s.pid == 0 || s.stopping || s.singleUser {
 		s.timeline = findNewestTimeline(data)
 	}
 	return s
