@@ -185,7 +185,7 @@ func (a *agent) prepareForExit() error {
 		a.Log.Warn("agent: "+string(stopLeader), "why", "it is fenced, and the agent exits")
 		return a.stopLeader(&s)
 	case !s.active || !s.verified || s.hasCurrentOrder(time.Now()) && s.order.Maintenance:
-	case s.server.writable, s.leaderPID != 0 && (s.server.isStoppedLeader() || s.server.pid == s.leaderPID && s.server.stopping):
+	case s.server.writable, s.leaderPID != 0 && (s.server.isStoppedLeader() && !s.holdsOtherCluster() || s.server.pid == s.leaderPID && s.server.stopping):
 		if s.server.writable && !a.awaitEndOfRecovery(&s) {
 			a.Log.Warn("agent: "+string(stopLeader), "why", "its start as the leader has outlasted the lease, and the agent exits")
 			return a.stopLeader(&s)

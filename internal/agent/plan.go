@@ -35,9 +35,11 @@ type situation struct {
 
 	guard        guard // valid if hasGuard is set
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
-	owesGuard    bool  // the agent has removed the guard, and nobody has emptied or restored the directory since
 	hasLeftovers bool  // such a server may have files that only a rejoin deals with
 	backlog      backlogState
+
+	owesGuard       bool // the server was seen as a leader without its guard, and nobody has replaced its directory since
+	guardedInWindow bool // the agent wrote the guard when it last knew of a maintenance window, which may still be open
 
 	busy        bool // an operator's lsnproxy command is working on the data directory
 	toldToStop  bool // someone, such as a fence hook, waits for the suspended server to shut down
@@ -64,6 +66,14 @@ const suspendedTimeouts = 3
 // leads to a failover.
 const crashLoopTimeouts = 20
 
+// trackGuard updates what the agent remembers about the guard from one situation to the next.
+func (s *situation) trackGuard() {
+	leads := s.server.writable || s.server.isStoppedLeader() && !s.tampered && !s.busy
+	replaced := s.server.system == 0 || s.server.isRestoring || s.holdsOtherCluster()
+	s.owesGuard = (s.owesGuard || leads) && !s.server.hasStandbySignal && !replaced
+	s.guardedInWindow = s.guardedInWindow && s.order.Maintenance && s.hasGuard && !s.server.wasFollower && !replaced
+}
+
 // planRepair returns the next repair and the reason for it.
 func planRepair(s *situation) (action, string) {
 	current := s.hasCurrentOrder(s.now)
@@ -85,12 +95,13 @@ func planRepair(s *situation) (action, string) {
 		return s.planForLeader()
 	case s.order.Resume != 0 && s.wantsToResume() && s.hasLease(s.now) && s.orderedAt.After(s.serverChanged):
 		return resumeLeader, "no other server has replaced it"
-	case current && (s.order.Maintenance || s.order.ShutDown):
+	case s.server.pid == 0 && s.guardedInWindow && s.mayLeadInWindow() && s.guard.Timeline == s.order.Timeline:
+		return s.planForLeaderInWindow()
+	case current && (s.order.Maintenance || s.order.ShutDown), s.server.singleUser && !s.owesGuard:
 		return doNothing, ""
 	case s.server.pid == 0:
 		return s.holdIfAhead(s.planForStoppedServer())
-	case s.server.stopping && s.server.pid == s.leaderPID && (s.mayRestartAsLeader() || !s.server.hasStandbySignal),
-		s.server.singleUser && s.owesGuard:
+	case s.server.stopping && s.server.pid == s.leaderPID && (s.mayRestartAsLeader() || !s.server.hasStandbySignal), s.server.singleUser:
 		return s.planForStoppingLeader()
 	default:
 		return s.holdIfAhead(s.planForFollower())
@@ -129,14 +140,24 @@ func (s *situation) planForLeader() (action, string) {
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
 	case s.server.becomesLeader: // the guard must wait
-	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown && !s.guard.Rival && !s.order.Bystander:
-		if s.server.hasStandbySignal {
-			return removeGuard, "in a maintenance window the leader may restart as the leader"
-		}
+	case s.mayLeadInWindow():
+		return s.planForLeaderInWindow()
 	case s.server.stopping && s.mayRestartAsLeader():
 		return s.planForStoppingLeader()
 	default:
 		return s.planGuard()
+	}
+	return doNothing, ""
+}
+
+func (s *situation) mayLeadInWindow() bool {
+	o := &s.order
+	return s.hasCurrentOrder(s.now) && o.Maintenance && o.Fence == "" && !o.ShutDown && !s.guard.Rival && !o.Bystander
+}
+
+func (s *situation) planForLeaderInWindow() (action, string) {
+	if s.server.hasStandbySignal {
+		return removeGuard, "in a maintenance window the leader may restart as the leader"
 	}
 	return doNothing, ""
 }
@@ -187,7 +208,7 @@ func (s *situation) wantsToResume() bool {
 	switch {
 	case !s.active || !s.verified || !s.hasGuard || s.guard.Rival || s.server.writable || s.server.stopping || s.order.OtherLeader != "" || s.order.ShutDown:
 		return false
-	case s.busy || s.tampered || s.interrupted || s.server.isRestoring || s.resumeFailed:
+	case s.busy || s.server.singleUser || s.tampered || s.interrupted || s.server.isRestoring || s.resumeFailed:
 		return false
 	case s.guard.ShutDownPID == 0 && s.now.Sub(s.resumedAt[1]) < crashLoopTimeouts*s.timeout:
 		return false
@@ -199,9 +220,11 @@ func (s *situation) planForStoppedServer() (action, string) {
 	current := s.hasCurrentOrder(s.now)
 	hasLeader := current && s.order.OtherLeader != ""
 	switch {
+	case s.server.isStoppedLeader() && s.holdsOtherCluster():
+		return needPerson, "the data directory now holds another cluster; stop the agent before you start that server"
 	case s.server.isStoppedLeader() && !s.interrupted && (!s.tampered || s.owesGuard && !s.mayRestartAsLeader()):
 		return s.planForStoppingLeader()
-	case s.order.Dead, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
+	case s.order.Dead, s.guardedInWindow, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""
 	case current && s.hasGuard && !hasLeader && s.now.Sub(s.serverChanged) < s.timeout/3:
 		return doNothing, "" // the coordinator is about to let it resume, or to name its successor

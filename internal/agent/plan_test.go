@@ -41,6 +41,7 @@ func TestPlanRepair(t *testing.T) {
 	tampered := func(s *situation) { s.tampered = true }
 	owed := func(s *situation) { s.owesGuard = true }
 	singleUser := func(s *situation) { s.server = serverState{pid: 7, singleUser: true, system: 1, timeline: 1} }
+	guardedInWindow := func(s *situation) { s.guardedInWindow, s.order.Maintenance, s.order.Timeline = true, true, 1 }
 	type changes []func(*situation)
 	for _, c := range []struct {
 		name    string
@@ -62,6 +63,13 @@ func TestPlanRepair(t *testing.T) {
 		{"changed in a maintenance window", changes{stopped, unguarded, tampered, owed, maintenance}, doNothing},
 		{"single-user mode after the agent removed the guard", changes{singleUser, unguarded, owed, replaced}, writeGuard},
 		{"single-user mode after an operator removed it", changes{singleUser, unguarded, replaced}, doNothing},
+		{"single-user mode with the guard", changes{singleUser, replaced}, doNothing},
+		{"single-user mode and leave to resume", changes{singleUser, func(s *situation) { s.order.Resume, s.leaseUntil = 1, now.Add(time.Hour) }}, doNothing},
+		{"another cluster's directory", changes{stopped, unguarded, isolated, func(s *situation) { s.lastSystem = 2 }}, needPerson},
+		{"no coordinator since the window opened", changes{stopped, guardedInWindow, isolated}, doNothing},
+		{"the coordinator is back in the window", changes{stopped, guardedInWindow}, removeGuard},
+		{"it has replaced the leader meanwhile", changes{stopped, guardedInWindow, replaced}, doNothing},
+		{"a guard from before the window", changes{stopped, guardedInWindow, func(s *situation) { s.guardedInWindow = false }}, doNothing},
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"the end of its promotion", changes{unguarded, recovering}, doNothing},
 		{"fenced during its recovery", changes{unguarded, recovering, suspended, func(s *situation) { s.order.Fence = "chosen" }}, stopLeader},

@@ -92,16 +92,16 @@ func TestGuardIsOwedUntilItReturnsOrTheDirectoryIsReplaced(t *testing.T) {
 		{system: 1}:                         true,
 		{system: 1, hasStandbySignal: true}: false,
 		{system: 1, isRestoring: true}:      false,
+		{system: 2}:                         false,
 		{}:                                  false,
 	} {
-		a, err := newAgent(Options{Data: t.TempDir()})
-		must(t, err)
-		r := repairer{agent: a}
-		r.situation.server.writable = true
-		must(t, r.carryOut(t.Context(), removeGuard, "a restart"))
-		a.state.server = server
-		if r.updateSituation(t.Context()); r.situation.owesGuard != want {
-			t.Errorf("%+v: the guard is owed: %v", server, !want)
+		for _, before := range []serverState{{system: 1, pid: 7, writable: true}, {system: 1}} {
+			s := situation{state: state{server: before, lastSystem: 1}}
+			s.trackGuard()
+			s.server, s.tampered = server, true
+			if s.trackGuard(); s.owesGuard != want {
+				t.Errorf("from %+v to %+v: the guard is owed: %v", before, server, !want)
+			}
 		}
 	}
 }

@@ -78,7 +78,6 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	s.state, r.situationChanged = r.snapshot()
 	s.now = time.Now()
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
-	s.owesGuard = s.owesGuard && !s.server.hasStandbySignal && s.server.system != 0 && !s.server.isRestoring
 	if s.shutDownPID == 0 && s.server.stopping && s.guard.ShutDownPID == s.server.pid {
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
 	}
@@ -96,6 +95,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.refused = rejoiner.WasRefused(r.Data)
 	}
 	s.tampered = r.detectTampering()
+	s.trackGuard()
 	if s.server.ready && !s.isSuspended() {
 		s.startFailed, s.cannotRejoin, s.stoppedByUs = false, false, false
 		s.resumeFailed = s.resumeFailed && !s.server.writable
@@ -178,6 +178,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:
+		s.guardedInWindow = s.order.Maintenance
 		return r.writeGuard(&s.state)
 	case removeSignal:
 		if s.server.hasPromoteSignal {
@@ -185,7 +186,6 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		}
 		return os.RemoveAll(filepath.Join(r.Data, recoverySignalFile))
 	case removeGuard:
-		s.owesGuard = true
 		return removeStandbySignal(r.Data)
 	case emptyGuard:
 		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))

@@ -32,6 +32,7 @@ type state struct {
 	serverChanged time.Time // when the server last started, stopped or became writable
 	firstSeen     bool      // the server has not changed since the agent started
 	lastPID       int       // the postmaster that was last seen
+	lastSystem    uint64    // the system identifier with which a server last accepted connections, or 0
 	leaderPID     int       // the postmaster that was last seen to accept writes
 
 	order     agentproto.Response // the coordinator's latest response
@@ -80,6 +81,9 @@ func (s *state) hasCurrentOrder(now time.Time) bool {
 	return s.order.Coordinator && now.Sub(s.orderedAt) < s.timeout
 }
 
+// holdsOtherCluster reports whether someone has put another cluster into the data directory since its server ran.
+func (s *state) holdsOtherCluster() bool { return s.lastSystem != 0 && s.server.system != s.lastSystem }
+
 // recordServerState stores the server's state, and reports whether it has changed.
 func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 	if readAt.Before(s.serverReadAt) {
@@ -90,6 +94,9 @@ func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 		s.serverChanged, s.firstSeen = readAt, s.serverChanged.IsZero()
 	}
 	s.lastPID = cmp.Or(server.pid, s.lastPID)
+	if server.ready {
+		s.lastSystem = server.system
+	}
 	if server.writable && server.ready {
 		s.leaderPID = server.pid
 	}
