@@ -39,7 +39,7 @@ type situation struct {
 	backlog      backlogState
 
 	owesGuard       bool // the server was seen as a leader without its guard, and nobody has replaced its directory since
-	guardedInWindow bool // the agent wrote the guard when it last knew of a maintenance window, which may still be open
+	guardedInWindow bool // the stopped leader got its guard during a maintenance window, which may still be open
 
 	busy        bool // an operator's lsnproxy command is working on the data directory
 	toldToStop  bool // someone, such as a fence hook, waits for the suspended server to shut down
@@ -71,7 +71,7 @@ func (s *situation) trackGuard() {
 	leads := s.server.writable || s.server.isStoppedLeader() && !s.tampered && !s.busy
 	replaced := s.server.system == 0 || s.server.isRestoring || s.holdsOtherCluster()
 	s.owesGuard = (s.owesGuard || leads) && !s.server.hasStandbySignal && !replaced
-	s.guardedInWindow = s.guardedInWindow && s.order.Maintenance && s.hasGuard && !s.server.wasFollower && !replaced
+	s.guardedInWindow = s.guardedInWindow && s.order.Maintenance && s.hasGuard && !s.stoppedByUs && !s.server.wasFollower && !replaced
 }
 
 // planRepair returns the next repair and the reason for it.
@@ -97,6 +97,8 @@ func planRepair(s *situation) (action, string) {
 		return resumeLeader, "no other server has replaced it"
 	case s.server.pid == 0 && s.guardedInWindow && s.mayLeadInWindow() && s.guard.Timeline == s.order.Timeline:
 		return s.planForLeaderInWindow()
+	case s.order.Maintenance && s.order.Fence != "" && s.owesGuard && !s.interrupted && (s.server.isStoppedLeader() || s.server.stopping || s.server.singleUser):
+		return s.planGuard()
 	case current && (s.order.Maintenance || s.order.ShutDown), s.server.singleUser && !s.owesGuard:
 		return doNothing, ""
 	case s.server.pid == 0:
@@ -221,7 +223,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	hasLeader := current && s.order.OtherLeader != ""
 	switch {
 	case s.server.isStoppedLeader() && s.holdsOtherCluster():
-		return needPerson, "the data directory now holds another cluster; stop the agent before you start that server"
+		return needPerson, "the data directory now holds another cluster"
 	case s.server.isStoppedLeader() && !s.interrupted && (!s.tampered || s.owesGuard && !s.mayRestartAsLeader()):
 		return s.planForStoppingLeader()
 	case s.order.Dead, s.guardedInWindow, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:

@@ -70,6 +70,8 @@ func TestPlanRepair(t *testing.T) {
 		{"the coordinator is back in the window", changes{stopped, guardedInWindow}, removeGuard},
 		{"it has replaced the leader meanwhile", changes{stopped, guardedInWindow, replaced}, doNothing},
 		{"a guard from before the window", changes{stopped, guardedInWindow, func(s *situation) { s.guardedInWindow = false }}, doNothing},
+		{"stopped and replaced in a window", changes{stopped, unguarded, owed, maintenance, replaced}, writeGuard},
+		{"stopped by the fence in a window", changes{stopped, guardedInWindow, isolated, func(s *situation) { s.stoppedByUs = true; s.trackGuard() }}, startServer},
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"the end of its promotion", changes{unguarded, recovering}, doNothing},
 		{"fenced during its recovery", changes{unguarded, recovering, suspended, func(s *situation) { s.order.Fence = "chosen" }}, stopLeader},

@@ -178,7 +178,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:
-		s.guardedInWindow = s.order.Maintenance
+		s.guardedInWindow = s.order.Maintenance && !s.server.writable
 		return r.writeGuard(&s.state)
 	case removeSignal:
 		if s.server.hasPromoteSignal {

@@ -32,7 +32,7 @@ type state struct {
 	serverChanged time.Time // when the server last started, stopped or became writable
 	firstSeen     bool      // the server has not changed since the agent started
 	lastPID       int       // the postmaster that was last seen
-	lastSystem    uint64    // the system identifier with which a server last accepted connections, or 0
+	lastSystem    uint64    // the system identifier of the last running server that got an order, or 0
 	leaderPID     int       // the postmaster that was last seen to accept writes
 
 	order     agentproto.Response // the coordinator's latest response
@@ -94,7 +94,7 @@ func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 		s.serverChanged, s.firstSeen = readAt, s.serverChanged.IsZero()
 	}
 	s.lastPID = cmp.Or(server.pid, s.lastPID)
-	if server.ready {
+	if server.ready && s.orderedAt.After(s.serverChanged) { // a proxy refuses the requests about another cluster
 		s.lastSystem = server.system
 	}
 	if server.writable && server.ready {
