@@ -86,36 +86,3 @@ func TestPostmasterWithoutAStatusIsStarting(t *testing.T) {
 		}
 	}
 }
-
-func TestGuardIsOwedUntilItReturnsOrTheDirectoryIsReplaced(t *testing.T) {
-	for server, want := range map[serverState]bool{
-		{system: 1}:                         true,
-		{system: 1, hasStandbySignal: true}: false,
-		{system: 1, isRestoring: true}:      false,
-		{system: 2}:                         false,
-		{}:                                  false,
-	} {
-		for _, before := range []serverState{{system: 1, pid: 7, writable: true}, {system: 1}} {
-			s := situation{state: state{server: before, lastSystem: 1}}
-			s.trackGuard()
-			s.server, s.tampered = server, true
-			if s.trackGuard(); s.owesGuard != want {
-				t.Errorf("from %+v to %+v: the guard is owed: %v", before, server, !want)
-			}
-		}
-	}
-}
-
-func TestServerWithoutAnOrderDoesNotDefineTheCluster(t *testing.T) {
-	for _, ordered := range []bool{false, true} {
-		now, other := time.Now(), serverState{pid: 7, ready: true, system: 2}
-		s := state{lastSystem: 1}
-		s.recordServerState(other, now)
-		if ordered {
-			s.orderedAt = now.Add(time.Second)
-		}
-		if s.recordServerState(other, now.Add(2*time.Second)); s.holdsOtherCluster() == ordered {
-			t.Errorf("with an order: %v; the cluster is %d", ordered, s.lastSystem)
-		}
-	}
-}

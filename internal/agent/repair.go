@@ -186,6 +186,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		}
 		return os.RemoveAll(filepath.Join(r.Data, recoverySignalFile))
 	case removeGuard:
+		s.owesGuard = true // trackGuard does not take a stopped server with changed files for the leader
 		return removeStandbySignal(r.Data)
 	case emptyGuard:
 		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))
