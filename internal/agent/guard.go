@@ -26,7 +26,7 @@ const (
 
 // guardTarget holds the guard's content while guardFile is a symbolic link. pg_basebackup copies
 // neither, so a backup of the leader is restored like any other.
-const guardTarget = rejoiner.OwnFilePrefix + "guard"
+const guardTarget = rejoiner.AgentGuardFile
 
 // guard is the content of a standby.signal that the agent wrote. It also holds what a restarted agent
 // must know in order to fence the server.

@@ -101,15 +101,11 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	if h.data, err = resolveDataDir(r.Data); err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(h.data)
-	if err != nil || slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != copyDirInside && e.Name() != "lost+found" }) {
-		return errors.Join(err, fmt.Errorf("%s is neither empty nor a data directory", r.Data))
+	if err := h.clearEmptiedDir(); err != nil {
+		return err
 	}
 	// The copy is made in a subdirectory, so that the next attempt can recognize an unfinished one.
 	newDir := h.path(copyDirInside)
-	if err := os.RemoveAll(newDir); err != nil {
-		return err
-	}
 	if err := errors.Join(os.Chmod(h.data, 0o700), h.mkdir(h.workDir())); err != nil {
 		return fmt.Errorf("the data directory and its parent must belong to this user: %w", err)
 	}
@@ -161,6 +157,23 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		return err
 	}
 	return j.moveCopyIntoPlace(newDir)
+}
+
+// clearEmptiedDir removes an unfinished copy, and what an agent wrote while someone was emptying the data
+// directory. If there are other files, it fails and removes nothing.
+func (h *localServer) clearEmptiedDir() error {
+	entries, err := os.ReadDir(h.data)
+	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return e.Name() == "lost+found" })
+	isOther := func(e os.DirEntry) bool {
+		return !slices.Contains([]string{copyDirInside, "standby.signal", AgentGuardFile}, e.Name())
+	}
+	if err != nil || slices.ContainsFunc(entries, isOther) {
+		return errors.Join(err, fmt.Errorf("%s is neither empty nor a data directory", h.Data))
+	}
+	for _, e := range entries {
+		err = errors.Join(err, os.RemoveAll(h.path(e.Name())))
+	}
+	return err
 }
 
 // checkNewServer runs the checks that should not wait until a long copy has ended.

@@ -358,6 +358,7 @@ func TestClone(t *testing.T) {
 	for _, e := range entries {
 		must(t, os.RemoveAll(filepath.Join(n.DataDir(), e.Name())))
 	}
+	must(t, os.Symlink(AgentGuardFile, filepath.Join(n.DataDir(), "standby.signal"))) // an agent has written it meanwhile
 	var copied uint64
 	r.Progress = func(bytes, _ uint64) { copied = bytes }
 	must(t, r.Clone(soon(t), o))

@@ -69,6 +69,9 @@ func (r *Rejoin) IsBusy() bool {
 // whose names begin with pgsql_tmp, and the server removes them only from its temporary directories.
 const OwnFilePrefix = "pgsql_tmp.lsnproxy-"
 
+// AgentGuardFile is the file to which an agent links a leader's standby.signal.
+const AgentGuardFile = OwnFilePrefix + "guard"
+
 // ReadOwnFile returns the contents of such a file, or nil. During a rewind the file is elsewhere, and the data
 // directory may have the leader's.
 func ReadOwnFile(data, name string) []byte {
