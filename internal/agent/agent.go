@@ -77,6 +77,7 @@ func Run(ctx context.Context, o Options) error {
 	} else if a.state.server.becomesLeader { // it must be fenced before it accepts a login
 		a.state.verified = a.wasVerifiedBefore()
 	}
+	repairs := a.newRepairer()
 	var all sync.WaitGroup
 	for _, url := range a.Proxies {
 		all.Go(func() { a.pollProxy(ctx, url) })
@@ -85,14 +86,14 @@ func Run(ctx context.Context, o Options) error {
 	all.Go(func() { a.runFence(ctx) })
 	all.Go(func() { a.runProver(ctx) })
 	all.Go(func() { a.runServerLeaseReader(ctx) })
-	all.Go(func() { a.runRepairs(ctx) })
+	all.Go(func() { repairs.run(ctx) })
 	all.Go(func() { a.runSelfTests(ctx) })
 	all.Go(func() { a.runOtherServerChecks(ctx) })
 	all.Go(func() { a.runArchiveChecks(ctx) })
 	all.Go(func() { a.runArchiver(ctx) })
 	all.Go(func() { a.runArchiveCommands(ctx) })
 	all.Wait()
-	return a.prepareForExit()
+	return repairs.prepareForExit(context.WithoutCancel(ctx))
 }
 
 func newAgent(o Options) (*agent, error) {
@@ -173,34 +174,4 @@ func (a *agent) observeServer() {
 	readAt := time.Now()
 	server := readServerState(a.Data)
 	a.update(func(s *state) bool { return s.recordServerState(server, readAt) })
-}
-
-// prepareForExit leaves the server in a state that is safe without an agent: it is not suspended,
-// and a leader has its start guard, except during a maintenance window.
-func (a *agent) prepareForExit() error {
-	a.observeServer()
-	s, _ := a.snapshot()
-	switch {
-	case s.isSuspended():
-		a.Log.Warn("agent: "+string(stopLeader), "why", "it is fenced, and the agent exits")
-		return a.stopLeader(&s)
-	case !s.active || !s.verified || s.hasCurrentOrder(time.Now()) && s.order.Maintenance:
-	case s.server.writable, s.leaderPID != 0 && (s.server.isStoppedLeader() && !s.holdsOtherCluster() || s.server.pid == s.leaderPID && s.server.stopping):
-		if s.server.writable && !a.awaitEndOfRecovery(&s) {
-			a.Log.Warn("agent: "+string(stopLeader), "why", "its start as the leader has outlasted the lease, and the agent exits")
-			return a.stopLeader(&s)
-		}
-		return a.writeGuard(&s)
-	}
-	return nil
-}
-
-// awaitEndOfRecovery waits while the server becomes a leader. It returns false if the lease ends first.
-func (a *agent) awaitEndOfRecovery(s *state) bool {
-	for ; readServerState(a.Data).becomesLeader; time.Sleep(lockFileInterval) {
-		if fence, _ := s.explainFence(time.Now()); fence != "" {
-			return false
-		}
-	}
-	return true
 }

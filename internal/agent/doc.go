@@ -28,8 +28,9 @@
 //	fence.go    the fence goroutine, and signaling the server's processes
 //	process.go  finding the server's processes
 //	proof.go    renewing the lease without a coordinator
-//	plan.go     choosing the next repair
+//	plan.go     choosing the next repair; plan_guard.go decides when a leader has its guard
 //	repair.go   carrying out repairs
+//	exit.go     leaving the server safe when the agent exits
 //	resume.go   making a restarted or crashed leader the leader again
 //	guard.go    the start guard
 //	server.go   reading the server's state; connections

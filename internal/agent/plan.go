@@ -66,18 +66,9 @@ const suspendedTimeouts = 3
 // leads to a failover.
 const crashLoopTimeouts = 20
 
-// trackGuard updates what the agent remembers about the guard from one situation to the next.
-func (s *situation) trackGuard() {
-	leads := s.server.writable || s.server.isStoppedLeader() && !s.tampered && !s.busy
-	replaced := s.server.system == 0 || s.server.isRestoring || s.holdsOtherCluster()
-	s.owesGuard = (s.owesGuard || leads) && !s.server.hasStandbySignal && !replaced
-	s.guardedInWindow = s.guardedInWindow && s.order.Maintenance && s.hasGuard && !s.stoppedByUs && !s.server.wasFollower && !replaced
-}
-
 // planRepair returns the next repair and the reason for it.
 func planRepair(s *situation) (action, string) {
-	current := s.hasCurrentOrder(s.now)
-	switch {
+	switch forGuard, why := s.planGuard(); {
 	case !s.active:
 		if s.order.Coordinator && s.hasGuard && s.server.writable {
 			return removeGuard, "failover.mode is observe"
@@ -95,16 +86,12 @@ func planRepair(s *situation) (action, string) {
 		return s.planForLeader()
 	case s.order.Resume != 0 && s.wantsToResume() && s.hasLease(s.now) && s.orderedAt.After(s.serverChanged):
 		return resumeLeader, "no other server has replaced it"
-	case s.server.pid == 0 && s.guardedInWindow && s.mayLeadInWindow() && s.guard.Timeline == s.order.Timeline:
-		return s.planForLeaderInWindow()
-	case s.order.Maintenance && s.order.Fence != "" && s.owesGuard && !s.interrupted && (s.server.isStoppedLeader() || s.server.stopping || s.server.singleUser):
-		return s.planGuard()
-	case current && (s.order.Maintenance || s.order.ShutDown), s.server.singleUser && !s.owesGuard:
+	case forGuard != doNothing:
+		return forGuard, why
+	case s.hasCurrentOrder(s.now) && (s.order.Maintenance || s.order.ShutDown), s.server.singleUser:
 		return doNothing, ""
 	case s.server.pid == 0:
 		return s.holdIfAhead(s.planForStoppedServer())
-	case s.server.stopping && s.server.pid == s.leaderPID && (s.mayRestartAsLeader() || !s.server.hasStandbySignal), s.server.singleUser:
-		return s.planForStoppingLeader()
 	default:
 		return s.holdIfAhead(s.planForFollower())
 	}
@@ -141,55 +128,8 @@ func (s *situation) planForLeader() (action, string) {
 		return removeSignal, "a promotion can leave it behind"
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
-	case s.server.becomesLeader: // the guard must wait
-	case s.mayLeadInWindow():
-		return s.planForLeaderInWindow()
-	case s.server.stopping && s.mayRestartAsLeader():
-		return s.planForStoppingLeader()
-	default:
-		return s.planGuard()
 	}
-	return doNothing, ""
-}
-
-func (s *situation) mayLeadInWindow() bool {
-	o := &s.order
-	return s.hasCurrentOrder(s.now) && o.Maintenance && o.Fence == "" && !o.ShutDown && !s.guard.Rival && !o.Bystander
-}
-
-func (s *situation) planForLeaderInWindow() (action, string) {
-	if s.server.hasStandbySignal {
-		return removeGuard, "in a maintenance window the leader may restart as the leader"
-	}
-	return doNothing, ""
-}
-
-func (s *situation) planGuard() (action, string) {
-	switch want := s.buildGuard(s.guard); {
-	case s.hasGuard && s.guard.isSame(want):
-		return doNothing, ""
-	case want.Dormant:
-		return writeGuard, "as a follower, the leader would replace its WAL with that in the archive"
-	}
-	return writeGuard, "a leader must restart as a follower"
-}
-
-// planForStoppingLeader lets a leader that someone is restarting come back as the leader, for as long
-// as its lease lasts. A start as a follower would empty its unlogged tables.
-func (s *situation) planForStoppingLeader() (action, string) {
-	switch may := s.mayRestartAsLeader(); {
-	case may && s.server.hasStandbySignal:
-		return removeGuard, "the leader is shutting down, and may restart as the leader while its lease lasts"
-	case !may && !s.server.hasStandbySignal:
-		return s.planGuard()
-	}
-	return doNothing, ""
-}
-
-// mayRestartAsLeader reports whether the server's lease leaves the time to put the guard back.
-func (s *situation) mayRestartAsLeader() bool {
-	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(2*s.pollInterval())) && !s.order.RulesOutLeading() &&
-		!s.order.ShutDown && !s.stoppedByUs && !s.resumeFailed
+	return s.planGuard()
 }
 
 // startDelay leaves time for a restart by an operator or a service manager. After a deliberate
@@ -224,8 +164,8 @@ func (s *situation) planForStoppedServer() (action, string) {
 	switch {
 	case s.server.isStoppedLeader() && s.holdsOtherCluster():
 		return needPerson, "the data directory now holds another cluster"
-	case s.server.isStoppedLeader() && !s.interrupted && (!s.tampered || s.owesGuard && !s.mayRestartAsLeader()):
-		return s.planForStoppingLeader()
+	case s.server.isStoppedLeader() && !s.interrupted && !s.tampered:
+		return doNothing, "" // someone may restart it as the leader
 	case s.order.Dead, s.guardedInWindow, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""
 	case current && s.hasGuard && !hasLeader && s.now.Sub(s.serverChanged) < s.timeout/3:

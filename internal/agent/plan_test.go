@@ -68,10 +68,12 @@ func TestPlanRepair(t *testing.T) {
 		{"another cluster's directory", changes{stopped, unguarded, isolated, func(s *situation) { s.lastSystem = 2 }}, needPerson},
 		{"no coordinator since the window opened", changes{stopped, guardedInWindow, isolated}, doNothing},
 		{"the coordinator is back in the window", changes{stopped, guardedInWindow}, removeGuard},
+		{"the same in single-user mode", changes{singleUser, guardedInWindow, func(s *situation) { s.server.hasStandbySignal = true }}, removeGuard},
+		{"stopped in a window just before a switchover", changes{stopped, unguarded, maintenance, func(s *situation) { s.order.ShutDown = true }}, writeGuard},
 		{"it has replaced the leader meanwhile", changes{stopped, guardedInWindow, replaced}, doNothing},
 		{"a guard from before the window", changes{stopped, guardedInWindow, func(s *situation) { s.guardedInWindow = false }}, doNothing},
 		{"stopped and replaced in a window", changes{stopped, unguarded, owed, maintenance, replaced}, writeGuard},
-		{"stopped by the fence in a window", changes{stopped, guardedInWindow, isolated, func(s *situation) { s.stoppedByUs = true; s.trackGuard() }}, startServer},
+		{"stopped by the fence in a window", changes{stopped, guardedInWindow, isolated, func(s *situation) { s.stoppedByUs = true }}, startServer},
 		{"a new leader", changes{unguarded}, writeGuard},
 		{"the end of its promotion", changes{unguarded, recovering}, doNothing},
 		{"fenced during its recovery", changes{unguarded, recovering, suspended, func(s *situation) { s.order.Fence = "chosen" }}, stopLeader},
@@ -148,6 +150,7 @@ func TestPlanRepair(t *testing.T) {
 		for _, change := range c.changes {
 			change(s)
 		}
+		s.trackGuard()
 		if got, why := planRepair(s); got != c.want {
 			t.Errorf("%s: %q (%s), want %q", c.name, got, why, c.want)
 		}
@@ -165,7 +168,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 		s := &situation{
 			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely(), Promoted: unlikely(), Restored: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
 			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(), refused: unlikely(), cannotRejoin: unlikely(),
-			backlog: backlogState{marked: either(), stoppedPID: random.IntN(2)},
+			backlog: backlogState{marked: either(), stoppedPID: random.IntN(2)}, owesGuard: either(), guardedInWindow: either(),
 			state: state{
 				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1, lastPID: 1,
 				server: serverState{
@@ -179,8 +182,14 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			s.order.OtherLeader, s.order.Fence, s.order.Rejoin = "n2:1", "replaced", "diverged"
 		}
 		s.order.Timeline = 1 + random.Uint32N(2)
+		s.server.singleUser = s.server.pid != 0 && !s.server.writable && unlikely()
+		s.hasGuard = s.hasGuard && (s.server.hasStandbySignal || unlikely())
+		s.trackGuard()
 		next, why := planRepair(s)
 		seen[next] = true
+		mayLead := s.hasCurrentOrder(now) && s.order.Fence == "" && (s.order.Maintenance || s.hasLease(now))
+		exposed := s.active && s.verified && s.owesGuard && !s.busy && !s.interrupted && !s.server.writable &&
+			(s.server.isStoppedLeader() || s.server.stopping || s.server.singleUser)
 		usesData := next == startServer || next == resumeLeader || next == rejoin
 		for invariant, broken := range map[string]bool{
 			"a rejoin needs a recorded leader":       next == rejoin && (s.order.OtherLeader == "" || !s.hasCurrentOrder(now)),
@@ -192,6 +201,9 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"a restored leader stays stopped":        next == startServer && (s.order.Restored || s.guard.Restored && !s.hasCurrentOrder(now)),
 			"only a suspect follower is stopped":     next == stopFollower && (!s.order.Restored && !s.guard.Promoted || s.server.writable || !s.server.hasStandbySignal),
 			"a stop for a backlog precedes a rejoin": next == stopForBacklog && (s.order.OtherLeader == "" || s.order.Maintenance || s.order.Following || s.server.writable),
+			"only a leader loses its guard":          next == removeGuard && s.active && !mayLead,
+			"a leader gets its guard back":           exposed && !mayLead && next != writeGuard && next != resumeLeader,
+			"single-user mode is not interrupted":    s.server.singleUser && (usesData || next == stopFollower || next == stopForBacklog),
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {
 			if broken {
@@ -199,7 +211,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			}
 		}
 	}
-	if !seen[startServer] || !seen[resumeLeader] || !seen[rejoin] || !seen[stopFollower] || !seen[stopForBacklog] {
+	if !seen[startServer] || !seen[resumeLeader] || !seen[rejoin] || !seen[stopFollower] || !seen[stopForBacklog] || !seen[removeGuard] {
 		t.Errorf("some repairs were never planned: %v", seen)
 	}
 }

@@ -43,7 +43,7 @@ func TestExitingAgentStopsARecoveryThatOutlastsTheLease(t *testing.T) {
 		must(t, err)
 		a.state.active, a.state.verified, a.state.leaseUntil = true, true, time.Now().Add(lease)
 		done := make(chan error, 1)
-		go func() { done <- a.prepareForExit() }()
+		go func() { done <- a.newRepairer().prepareForExit(t.Context()) }()
 		if lease > 0 {
 			eventually(t, "the agent has seen the recovery", func() bool { s, _ := a.snapshot(); return s.server.becomesLeader })
 			release()

@@ -45,8 +45,11 @@ type attempt struct {
 	delay     time.Duration
 }
 
-func (a *agent) runRepairs(ctx context.Context) {
-	r := repairer{agent: a, attempts: map[action]attempt{}, processes: true}
+func (a *agent) newRepairer() *repairer {
+	return &repairer{agent: a, attempts: map[action]attempt{}, processes: true}
+}
+
+func (r *repairer) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		r.updateSituation(ctx)
 		s := &r.situation
@@ -62,7 +65,7 @@ func (a *agent) runRepairs(ctx context.Context) {
 			continue
 		}
 		err := r.carryOut(ctx, next, why)
-		a.observeServer()
+		r.observeServer()
 		if ctx.Err() == nil && !errors.Is(err, errServerChanged) && !errors.Is(err, rejoiner.ErrBusy) {
 			r.recordResult(next, err)
 		} else {
