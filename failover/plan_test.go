@@ -208,6 +208,9 @@ func TestSwitchoverPlan(t *testing.T) {
 		{"the leader itself", "n1:5432", func(w *world) {}, "n1:5432", "is already the leader"},
 		{"unknown", "n9:5432", func(w *world) {}, "n1:5432", "is not a configured node"},
 		{"not there", "n3:5432", func(w *world) { w.servers[2].up = false }, "n1:5432", "no follower streams"},
+		{"no synchronous standby", "", func(w *world) {
+			w.settings.Sync, w.servers[1].up, w.servers[2].up = true, false, false
+		}, "n1:5432", "no follower is a synchronous standby now: n1:5432"},
 		{"too far behind", "n3:5432", func(w *world) {
 			w.servers[2].slow = true
 			w.write(100 << 20)

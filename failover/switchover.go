@@ -41,7 +41,7 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	case to == nil && in.Sync && in.Wish.To != "" && !containsFold(c.Sync.Now, in.nodeAt(in.Wish.To).Name):
 		return refuse("durability is sync, and %s is not a synchronous standby now", in.Wish.To)
 	case to == nil && in.Sync && len(c.Sync.Now) == 0:
-		return refuse("durability is sync, and no follower is a synchronous standby now")
+		return refuse("durability is sync, and no follower is a synchronous standby now: %s", trial.explainUnpromotableNodes())
 	case to == nil:
 		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.explainUnpromotableNodes())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
