@@ -19,8 +19,8 @@ func (r *repairer) prepareForExit(ctx context.Context) error {
 			return r.stopForExit("its start as the leader has outlasted the lease")
 		}
 		return r.writeGuard(&s.state)
-	case s.isDownWithoutGuard():
-		return r.carryOut(ctx, writeGuard, "the agent exits")
+	case s.isDownWithoutGuard(): // no new search for another server: a silent port would fail it, and there is no second attempt
+		return r.writeGuard(&s.state)
 	}
 	return nil
 }

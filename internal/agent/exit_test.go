@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"net"
 	"testing"
 	"time"
 
@@ -12,6 +13,9 @@ import (
 func TestExitingAgentGuardsAStoppedLeader(t *testing.T) {
 	n := pgtest.Start(t, pgcluster.Options{}).Leader()
 	must(t, n.Stop(pgcluster.Fast))
+	silent, err := net.Listen("tcp", n.Addr()) // like a forwarder that keeps trying to reach the server
+	must(t, err)
+	defer silent.Close()
 	for _, c := range []struct {
 		name    string
 		order   agentproto.Response
@@ -24,7 +28,7 @@ func TestExitingAgentGuardsAStoppedLeader(t *testing.T) {
 		must(t, removeStandbySignal(n.DataDir()))
 		a, err := newAgent(Options{Data: n.DataDir(), Node: n.Addr()})
 		must(t, err)
-		c.order.Coordinator, c.order.Promote, c.order.Timeout = true, true, time.Hour
+		c.order.Coordinator, c.order.Promote, c.order.Timeout = true, true, time.Minute
 		a.state.verified = true
 		a.state.recordResponse(c.order, time.Now(), time.Now())
 		must(t, a.newRepairer().prepareForExit(t.Context()))

@@ -166,7 +166,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the data directory now holds another cluster"
 	case s.server.isStoppedLeader() && !s.interrupted && !s.tampered:
 		return doNothing, "" // someone may restart it as the leader
-	case s.order.Dead, s.guardedInWindow, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
+	case s.order.Dead, s.mayBeStoppedForWork(), s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""
 	case current && s.hasGuard && !hasLeader && s.now.Sub(s.serverChanged) < s.timeout/3:
 		return doNothing, "" // the coordinator is about to let it resume, or to name its successor
@@ -204,6 +204,12 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return startServer, "it is stopped"
 	}
 	return doNothing, ""
+}
+
+// mayBeStoppedForWork reports whether someone may have stopped the server in a maintenance window, which only a
+// coordinator can rule out. The agent may have restarted since the window opened, or never have heard of it.
+func (s *situation) mayBeStoppedForWork() bool {
+	return !s.hasCurrentOrder(s.now) && !s.stoppedByUs && (s.server.clean || s.order.Maintenance)
 }
 
 // knowsLaterTimeline reports whether a coordinator has named a timeline after the one that the server has led.

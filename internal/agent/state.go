@@ -137,7 +137,7 @@ func (s *state) recordServerLease(from time.Time, length time.Duration) {
 		return
 	}
 	if from.After(s.orderedAt) {
-		s.order = agentproto.Response{Timeline: s.server.timeline}
+		s.order = agentproto.Response{Timeline: s.server.timeline, Maintenance: s.order.Maintenance}
 	}
 	if s.extendLease(from, length) && from.After(s.grantedAt) {
 		s.grantedAt, s.trusted = from, true
