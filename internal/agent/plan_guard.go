@@ -20,7 +20,7 @@ func (s *situation) planGuard() (action, string) {
 // explainUnguarded returns why the server may restart as the leader, or "". A start as a follower would
 // empty its unlogged tables. A leader that went down with its guard keeps it until its WAL has been checked.
 func (s *situation) explainUnguarded() string {
-	guardIsNew := s.guardedInWindow && (s.server.pid == 0 || s.server.singleUser) && s.guard.Timeline == s.order.Timeline
+	guardIsNew := s.guardedInWindow && (s.server.pid == 0 || s.server.singleUser)
 	switch {
 	case s.mayLeadInWindow() && (s.server.writable || s.isDownWithoutGuard() || guardIsNew):
 		return "in a maintenance window the leader may restart as the leader"
@@ -31,8 +31,9 @@ func (s *situation) explainUnguarded() string {
 }
 
 // isDownWithoutGuard reports whether a leader accepts no more writes, but would after its next start.
+// Its control file may show a follower, because it recovers as one after a backend's crash.
 func (s *situation) isDownWithoutGuard() bool {
-	down := !s.server.writable && (s.server.isStoppedLeader() || s.server.stopping || s.server.singleUser)
+	down := !s.server.writable && (s.server.pid == 0 || s.server.stopping || s.server.singleUser)
 	return down && s.owesGuard && !s.interrupted && !s.busy
 }
 
@@ -56,5 +57,7 @@ func (s *situation) trackGuard() {
 	leads := s.server.writable || s.isStoppingLeader() || s.server.isStoppedLeader() && !s.tampered && !s.busy
 	replaced := s.server.system == 0 || s.server.isRestoring || s.holdsOtherCluster()
 	s.owesGuard = (s.owesGuard || leads) && !s.server.hasStandbySignal && !replaced
-	s.guardedInWindow = s.guardedInWindow && s.order.Maintenance && s.hasGuard && !s.stoppedByUs && !s.server.wasFollower && !replaced
+	// A restarted proxy names no timeline until a leader runs, so the agent must remember an earlier order against the server.
+	stillLeader := s.order.Fence == "" && (s.order.Timeline == s.guard.Timeline || s.order.Timeline == 0)
+	s.guardedInWindow = s.guardedInWindow && s.order.Maintenance && stillLeader && s.hasGuard && !s.stoppedByUs && !s.server.wasFollower && !replaced
 }

@@ -59,6 +59,7 @@ func TestPlanRepair(t *testing.T) {
 		{"that change has just begun", changes{stuck, running, func(s *situation) { s.order.Timeline, s.repairedAt = 2, now }}, doNothing},
 		{"archiving after the promotion", changes{stuck, running, replaced}, rejoin},
 		{"changed after the agent removed the guard", changes{stopped, unguarded, tampered, owed, replaced}, writeGuard},
+		{"shut down in its recovery from a backend's crash", changes{stopped, unguarded, owed, func(s *situation) { s.server.wasFollower = true }}, writeGuard},
 		{"filled with a copy of a leader", changes{stopped, unguarded, tampered, replaced}, needPerson},
 		{"changed in a maintenance window", changes{stopped, unguarded, tampered, owed, maintenance}, doNothing},
 		{"single-user mode after the agent removed the guard", changes{singleUser, unguarded, owed, replaced}, writeGuard},
@@ -71,10 +72,15 @@ func TestPlanRepair(t *testing.T) {
 		{"a wrong token since before the stop", changes{stopped, maintenance, isolated, func(s *situation) { s.recordServerLease(now, time.Second) }}, doNothing},
 		{"shut down in a window that the agent may not know of", changes{stopped, isolated, func(s *situation) { s.server.clean = true }}, doNothing},
 		{"the coordinator is back in the window", changes{stopped, guardedInWindow}, removeGuard},
+		{"the same after its restart", changes{stopped, guardedInWindow, func(s *situation) { s.order.Timeline = 0 }}, removeGuard},
+		{"the same with a later timeline", changes{stopped, guardedInWindow, func(s *situation) { s.order.Timeline = 2 }}, doNothing},
 		{"the same in single-user mode", changes{singleUser, guardedInWindow, func(s *situation) { s.server.hasStandbySignal = true }}, removeGuard},
 		{"stopped in a window just before a switchover", changes{stopped, unguarded, maintenance, func(s *situation) { s.order.ShutDown = true }}, writeGuard},
 		{"it has replaced the leader meanwhile", changes{stopped, guardedInWindow, replaced}, doNothing},
 		{"a guard from before the window", changes{stopped, guardedInWindow, func(s *situation) { s.guardedInWindow = false }}, doNothing},
+		{"replaced before the coordinator's restart", changes{stopped, guardedInWindow, replaced, (*situation).trackGuard, func(s *situation) {
+			s.order = agentproto.Response{Coordinator: true, Promote: true, Maintenance: true}
+		}}, doNothing},
 		{"stopped and replaced in a window", changes{stopped, unguarded, owed, maintenance, replaced}, writeGuard},
 		{"stopped by the fence in a window", changes{stopped, guardedInWindow, isolated, func(s *situation) { s.stoppedByUs = true }}, startServer},
 		{"a new leader", changes{unguarded}, writeGuard},
@@ -192,7 +198,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 		seen[next] = true
 		mayLead := s.hasCurrentOrder(now) && s.order.Fence == "" && (s.order.Maintenance || s.hasLease(now))
 		exposed := s.active && s.verified && s.owesGuard && !s.busy && !s.interrupted && !s.server.writable &&
-			(s.server.isStoppedLeader() || s.server.stopping || s.server.singleUser)
+			(s.server.pid == 0 || s.server.stopping || s.server.singleUser)
 		usesData := next == startServer || next == resumeLeader || next == rejoin
 		for invariant, broken := range map[string]bool{
 			"a rejoin needs a recorded leader":       next == rejoin && (s.order.OtherLeader == "" || !s.hasCurrentOrder(now)),
