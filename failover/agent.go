@@ -1,8 +1,6 @@
 package failover
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -236,34 +234,4 @@ func (r *Runner) findAgentNode(in *Input, address string) *Node {
 		}
 	}
 	return nil
-}
-
-// AwaitLeaderRestartable waits until the leader's agent, if there is one, has noticed a maintenance
-// window, so that the leader can be restarted as the leader.
-func (r *Runner) AwaitLeaderRestartable(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
-	defer cancel()
-	ticker := time.NewTicker(fastInterval)
-	defer ticker.Stop()
-	for r.agents.isLeaderGuarded() {
-		if !waitForTick(ctx, ticker) {
-			return errors.New("the maintenance window is open, but the leader's agent has not confirmed it: the leader would restart as a follower")
-		}
-	}
-	return nil
-}
-
-func (a *agentRegistry) isLeaderGuarded() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.input == nil {
-		return false
-	}
-	leader := a.input.nodeAt(a.input.Decree.Leader)
-	if leader == nil {
-		return false
-	}
-	record := a.records[leader.Address]
-	getsNoOrders := leader.AgentProblem != "" && record.heardAt < max(record.refusedAt, record.seenOnServer)
-	return leader.Agent && record.latest.Guarded || getsNoOrders
 }

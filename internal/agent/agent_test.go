@@ -318,7 +318,11 @@ func TestLeaderRestartsAsLeaderInMaintenanceWindow(t *testing.T) {
 	must(t, s.nodes[0].Restart(t.Context()))
 	s.checkTimeline(0, 1)
 	must(t, s.election.Maintain(t.Context(), election.Maintenance{}))
-	s.awaitGuard(0)
+	s.runner.AwaitLeaderGuarded(t.Context())
+	a.stop()
+	if !readServerState(s.nodes[0].DataDir()).hasStandbySignal {
+		t.Error("an agent that was stopped just after the window has left the leader without its guard")
+	}
 }
 
 func (s *site) checkTimeline(i int, want uint32) {

@@ -187,7 +187,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	problems := slices.DeleteFunc([]string{s.problem, s.foreignWALProblem, s.selfTestProblem, s.keepWALProblem, s.archiveProblem}, func(p string) bool { return p == "" })
 	problem := strings.Join(strings.Fields(strings.Join(problems, "; ")), " ") // the status has one line for it
 	r := agentproto.Request{
-		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout, StuckOnLock: s.stuckOnLock,
+		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout, StuckOnLock: s.stuckOnLock, InWindow: s.order.Maintenance,
 		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume, WasRival: s.wasRival, Unchosen: s.order.RulesOutLeading(),
 		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore, ForeignWAL: s.foreignWALOn != 0 && s.foreignWALOn >= s.order.Timeline,
 	}

@@ -32,6 +32,8 @@ type Request struct {
 	Timeline uint32 `json:"timeline,omitempty"`
 	// Guarded is set if the server is a leader that would restart as a follower.
 	Guarded bool `json:"guarded,omitempty"`
+	// InWindow is set if the agent's last order had Response.Maintenance.
+	InWindow bool `json:"in_window,omitempty"`
 	// FencedEpoch answers Response.Fence of this epoch: the server accepts no writes, and the agent
 	// has discarded every lease that it requested before.
 	FencedEpoch uint64 `json:"fenced_epoch,omitempty"`

@@ -26,8 +26,12 @@ func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 		return p.notCoordinatorError()
 	}
 	p.trySaveStandaloneRecord()
-	if err != nil || d == 0 {
+	if err != nil {
 		return err
+	}
+	if d == 0 {
+		p.failover.AwaitLeaderGuarded(ctx)
+		return nil
 	}
 	return p.failover.AwaitLeaderRestartable(ctx)
 }
