@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
@@ -11,9 +12,9 @@ import (
 // AwaitLeaderRestartable waits until the leader's agent, if there is one, has noticed a maintenance
 // window, so that the leader can be restarted as the leader.
 func (r *Runner) AwaitLeaderRestartable(ctx context.Context) error {
-	confirmed := r.agents.awaitLeaderAgent(ctx, r.o.Timeout, func(leader *Node, record agentRecord) bool {
-		getsNoOrders := leader.AgentProblem != "" && record.heardAt < max(record.refusedAt, record.seenOnServer)
-		return leader.Agent && record.latest.Guarded || getsNoOrders
+	confirmed := r.agents.awaitAgents(ctx, r.o.Timeout, func(n *Node, isLeader bool, record agentRecord) bool {
+		getsNoOrders := n.AgentProblem != "" && record.heardAt < max(record.refusedAt, record.seenOnServer)
+		return isLeader && (n.Agent && record.latest.Guarded || getsNoOrders)
 	})
 	if !confirmed {
 		return errors.New("the maintenance window is open, but the leader's agent has not confirmed it: the leader would restart as a follower")
@@ -21,39 +22,43 @@ func (r *Runner) AwaitLeaderRestartable(ctx context.Context) error {
 	return nil
 }
 
-// AwaitLeaderGuarded waits until the leader's agent, if there is one, has noticed the end of a maintenance window, so that the
-// agent can be stopped. A timeout is no error, because the window has ended all the same.
+// AwaitLeaderGuarded waits until the agents have noticed the end of a maintenance window, so that they can be stopped.
+// A timeout is no error, because the window has ended all the same.
 func (r *Runner) AwaitLeaderGuarded(ctx context.Context) {
-	r.agents.awaitLeaderAgent(ctx, agentproto.LeasePace(r.o.Timeout), func(leader *Node, record agentRecord) bool {
-		last := record.latest
-		return leader.Agent && (last.InWindow || last.Timeline != 0 && !last.Guarded && !last.ForeignWAL)
-	})
+	r.agents.awaitAgents(ctx, agentproto.LeasePace(r.o.Timeout), isStillInWindow)
 }
 
-// awaitLeaderAgent waits while there is a leader for which pending is true. It returns false if the time ends first.
-func (a *agentRegistry) awaitLeaderAgent(ctx context.Context, limit time.Duration, pending func(leader *Node, record agentRecord) bool) bool {
+// isStillInWindow applies to every node, because a stopped leader may no longer be the recorded one.
+func isStillInWindow(n *Node, isLeader bool, record agentRecord) bool {
+	last := record.latest
+	return n.Agent && (last.InWindow || isLeader && last.Timeline != 0 && !last.Guarded && !last.ForeignWAL)
+}
+
+// agentCondition is a condition on a node, and on what is known about its agent.
+type agentCondition func(n *Node, isLeader bool, record agentRecord) bool
+
+// awaitAgents waits while pending is true for any node. It returns false if the time ends first.
+func (a *agentRegistry) awaitAgents(ctx context.Context, limit time.Duration, pending agentCondition) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	ticker := time.NewTicker(fastInterval)
 	defer ticker.Stop()
-	for {
-		if leader, record := a.findLeaderRecord(); leader == nil || !pending(leader, record) {
-			return true
-		}
+	for a.holdsForAny(pending) {
 		if !waitForTick(ctx, ticker) {
 			return false
 		}
 	}
+	return true
 }
 
-// findLeaderRecord returns the recorded leader, or nil, and what is known about its agent.
-func (a *agentRegistry) findLeaderRecord() (*Node, agentRecord) {
+func (a *agentRegistry) holdsForAny(condition agentCondition) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.input != nil {
-		if leader := a.input.nodeAt(a.input.Decree.Leader); leader != nil {
-			return leader, a.records[leader.Address]
-		}
+	if a.input == nil {
+		return false
 	}
-	return nil, agentRecord{}
+	leader := a.input.nodeAt(a.input.Decree.Leader)
+	return slices.ContainsFunc(a.input.Nodes, func(n Node) bool {
+		return condition(&n, leader != nil && n.Address == leader.Address, a.records[n.Address])
+	})
 }

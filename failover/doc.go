@@ -82,7 +82,7 @@
 //	agent.go               answering the agents, and their leases
 //	agent_archive.go       telling the agents how far the WAL archive is complete
 //	agent_server_lease.go  the lease of an agent that cannot reach the coordinator
-//	agent_window.go        waiting until the leader's agent has noticed a maintenance window, or its end
+//	agent_window.go        waiting until the agents have noticed a maintenance window, or its end
 //	probe.go, nodes.go     health checks, and the set of nodes
 //	probe_timeline.go      reading the timeline and timeline history of a node
 //	commit_tracker.go      deciding from samples whether a leader can commit
