@@ -107,7 +107,7 @@ func newInvalidArgumentError(hint, format string, args ...any) error {
 func (p *Proxy) checkServing() error {
 	switch p.stage.Load() {
 	case stageStarting:
-		return errors.New("the proxy is starting")
+		return errStarting
 	case stageStopping:
 		return errors.New("the proxy is shutting down")
 	}

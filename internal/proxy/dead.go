@@ -13,7 +13,7 @@ import (
 func (p *Proxy) setDead(ctx context.Context, change admin.DeadServerChange) (effect string, err error) {
 	switch {
 	case p.stage.Load() == stageStarting:
-		return "", errors.New("the proxy is still starting")
+		return "", errStarting
 	case p.failover == nil:
 		return "", errors.New("servers cannot be declared dead: failover.mode is observe")
 	case change.Revive:
@@ -45,7 +45,7 @@ func (p *Proxy) setDeadOnCoordinator(ctx context.Context, change admin.DeadServe
 func (p *Proxy) adopt(ctx context.Context, address string, acceptDataLoss bool) (string, error) {
 	switch {
 	case p.stage.Load() == stageStarting:
-		return "", errors.New("the proxy is still starting")
+		return "", errStarting
 	case p.failover == nil:
 		return "", errors.New("this proxy keeps no leader record: stop the old leader, and the proxy follows the new one")
 	}

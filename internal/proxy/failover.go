@@ -107,7 +107,10 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 // *admin.Elsewhere error that names that proxy.
 func (p *Proxy) switchover(acceptSlotLoss bool) func(ctx context.Context, to string) error {
 	return func(ctx context.Context, to string) error {
-		if p.stage.Load() == stageStarting || p.failover == nil {
+		if p.stage.Load() == stageStarting {
+			return errStarting
+		}
+		if p.failover == nil {
 			return errors.New("switchover is not available: failover.mode is observe")
 		}
 		err := p.failover.RunSwitchover(ctx, failover.Wish{To: to, AcceptSlotLoss: acceptSlotLoss})

@@ -14,7 +14,10 @@ import (
 // setMaintenance starts a maintenance window of length d, in which an unresponsive leader is not
 // replaced. A d of 0 ends the window.
 func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
-	if p.stage.Load() == stageStarting || p.failover == nil || p.failoverMode != failover.Promote {
+	if p.stage.Load() == stageStarting {
+		return errStarting
+	}
+	if p.failover == nil || p.failoverMode != failover.Promote {
 		return errors.New("maintenance mode is not available: failover.mode is observe, so this proxy never promotes a server")
 	}
 	var m election.Maintenance
@@ -48,7 +51,10 @@ func (p *Proxy) setMaintenanceOnCoordinator(ctx context.Context, d time.Duration
 
 // becomeOnlyVoter makes this proxy the only voter in the election of the coordinator.
 func (p *Proxy) becomeOnlyVoter(ctx context.Context) error {
-	if p.stage.Load() == stageStarting || p.election == nil {
+	if p.stage.Load() == stageStarting {
+		return errStarting
+	}
+	if p.election == nil {
 		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")
 	}
 	return p.election.VoteAlone(ctx)

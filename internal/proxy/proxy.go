@@ -74,6 +74,8 @@ const (
 	stageStopping
 )
 
+var errStarting = errors.New("the proxy is still starting")
+
 // Options are the inputs of a proxy other than its configuration.
 type Options struct {
 	Version     string       // reported in the status, on the console and to other proxies
