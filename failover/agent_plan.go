@@ -61,6 +61,18 @@ func (in *Input) hasTargetRefusedPromotion() bool {
 	return n != nil && n.isReachable() && n.Follower && n.Refused[PromoteNode] != "" && !in.hasPromoteHookSucceeded(n)
 }
 
+// oldLeaderStartTimeouts is how many times Timeout a failover waits in awaitsStartOfOldLeader.
+const oldLeaderStartTimeouts = 10
+
+// awaitsStartOfOldLeader reports whether the former leader may only be slower to start than its followers, as
+// after a restart of all hosts. No proxy has seen its WAL then, so MaxLost would not limit the loss.
+func (in *Input) awaitsStartOfOldLeader() bool {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	return c.End == 0 && c.Restored == "" && old != nil && old.Agent && !old.Dead && !old.isReachable() &&
+		in.Now.Since(in.Since) < oldLeaderStartTimeouts*in.Timeout
+}
+
 // stalledFollowerTimeouts is how many times Timeout a follower of the current timeline may make no
 // progress before its agent rejoins it. A WAL receiver retries every five seconds by default.
 const stalledFollowerTimeouts = 5

@@ -119,6 +119,22 @@ func TestPromotionWaitsForAgent(t *testing.T) {
 	}
 }
 
+func TestFailoverWaitsForALeaderThatNoProxyHasSeen(t *testing.T) {
+	for _, c := range []struct{ agent, restarted bool }{{true, true}, {true, false}, {false, true}} {
+		w := newWorld(t, 3, 3)
+		w.servers[0].agent = c.agent
+		w.killLeader(0)
+		if c.restarted {
+			w.restartProxies()
+		}
+		if s := w.runFor(5 * w.settings.Timeout); (w.decree.Leader == "") != (c.agent && c.restarted) {
+			t.Errorf("%+v: the leader is %q: %s", c, w.decree.Leader, s.Why)
+		}
+		w.runFor(oldLeaderStartTimeouts * w.settings.Timeout)
+		w.expectLeader("n2:5432")
+	}
+}
+
 func TestTimeInRestoreCommandDelaysARejoin(t *testing.T) {
 	for _, c := range []struct {
 		name      string
