@@ -139,7 +139,6 @@ func (c *stateMachine) grantConfirmedLeases() {
 		return
 	}
 	c.proposeLongerLeaseWait()
-	c.confirmSyncSet()
 	remaining := c.coordinator.pending[:0]
 	for _, p := range c.coordinator.pending {
 		if p.confirmed && p.index <= c.applied {

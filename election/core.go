@@ -424,6 +424,7 @@ func (c *stateMachine) updateRoleAndLeases() {
 			lastConfirmed: map[uint64]time.Duration{}, holders: map[holderID]*leaseHolder{},
 		}
 	}
+	c.confirmSyncSet()
 	c.grantConfirmedLeases()
 	c.notice.forgetSilentCoordinator(c)
 	c.client.updateLease(c)

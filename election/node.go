@@ -334,8 +334,8 @@ func (n *Node) Release() {
 	n.runInStateMachine((*stateMachine).releaseLease)
 }
 
-// awaitNewCoordinator waits up to one election timeout until another proxy is the coordinator. It
-// returns at once if no other voter is present.
+// awaitNewCoordinator waits up to one election timeout until another proxy is the coordinator, and has confirmed the
+// synchronous set, for which it may need this proxy's vote. It returns at once if no other voter is present.
 func (n *Node) awaitNewCoordinator(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, n.options.Election)
 	defer cancel()
@@ -346,7 +346,9 @@ func (n *Node) awaitNewCoordinator(ctx context.Context) {
 	for others {
 		changed := n.Changed()
 		s := n.State()
-		if s.Coordinator != n.options.ID && s.Coordinator != "" || s.Trouble == "stopped" {
+		unconfirmed := false
+		n.runInStateMachine(func(c *stateMachine) { unconfirmed = c.awaitsSyncSetConfirmation() })
+		if s.Coordinator != n.options.ID && s.Coordinator != "" && !unconfirmed || s.Trouble == "stopped" {
 			return
 		}
 		select {

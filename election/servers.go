@@ -81,10 +81,17 @@ func (r *replicatedState) updateSyncSet(c command, term, previousTerm uint64) {
 }
 
 // confirmSyncSet records, once per term, that this coordinator keeps the synchronous set up to date.
+// It does so as soon as the election is won, because Raft drops proposals once the proxy resigns.
 func (c *stateMachine) confirmSyncSet() {
-	if s := c.state.SyncSet; len(s.Value) > 0 && s.Term != c.coordinator.term && !c.coordinator.syncSetConfirmed && !c.bugs.skipSyncSetConfirmation {
+	if s := c.state.SyncSet; len(s.Value) > 0 && s.Term < c.coordinator.term && !c.coordinator.syncSetConfirmed && !c.bugs.skipSyncSetConfirmation {
 		c.coordinator.syncSetConfirmed = c.proposeToRaft(command{ConfirmSyncSet: true}) == nil
 	}
+}
+
+// awaitsSyncSetConfirmation reports whether the synchronous set may be removed if the current term ends now.
+func (c *stateMachine) awaitsSyncSetConfirmation() bool {
+	s, term := c.state.SyncSet, c.raft.BasicStatus().GetTerm()
+	return c.appliedTerm < term || len(s.Value) > 0 && s.Term < term // the set may be in entries that are not applied yet
 }
 
 // storeDeadServers stores the list of dead servers that arrived with a leader record from the

@@ -2,6 +2,7 @@ package election
 
 import (
 	"compress/gzip"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -99,6 +100,23 @@ func TestServerRecordsSurviveRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.waitFor("no server is dead", func() bool { return len(g.nodes["b"].State().Dead)+len(n.State().Dead) == 0 })
+}
+
+// When all proxies stop together, the coordinator may be the only other vote that its successor has.
+func TestStoppingCoordinatorLetsItsSuccessorConfirmTheSyncSet(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, "a", "b")
+	g.setOptions(func(o *Options) { o.Election, o.Lease = 3*time.Second, 10*time.Second }, "a", "b") // Election limits the wait
+	g.start("a", "b")
+	g.submit(func(ctx context.Context, n *Node) error { return n.StoreSyncSet(ctx, json.RawMessage(`1`)) }, "a", "b")
+	first := g.awaitCoordinator("a", "b")
+	var stopped *stateMachine
+	var term uint64
+	first.runInStateMachine(func(c *stateMachine) { stopped, term = c, c.coordinator.term })
+	first.Stop(t.Context())
+	if got := stopped.state.SyncSet.Term; got <= term {
+		t.Errorf("the coordinator of term %d has stopped with a set that is confirmed for term %d", term, got)
+	}
 }
 
 // Each file in testdata was written by that release's Node, as the only voter. It has a snapshot
