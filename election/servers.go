@@ -22,6 +22,8 @@ type storedSyncSet struct {
 	Term uint64 `json:"term,omitempty"`
 }
 
+func (s storedSyncSet) isUnconfirmedIn(term uint64) bool { return len(s.Value) > 0 && s.Term < term }
+
 // DeadServer is a database server that an operator has declared dead.
 type DeadServer struct {
 	Address string `json:"address"`
@@ -83,15 +85,15 @@ func (r *replicatedState) updateSyncSet(c command, term, previousTerm uint64) {
 // confirmSyncSet records, once per term, that this coordinator keeps the synchronous set up to date.
 // It does so as soon as the election is won, because Raft drops proposals once the proxy resigns.
 func (c *stateMachine) confirmSyncSet() {
-	if s := c.state.SyncSet; len(s.Value) > 0 && s.Term < c.coordinator.term && !c.coordinator.syncSetConfirmed && !c.bugs.skipSyncSetConfirmation {
+	if c.state.SyncSet.isUnconfirmedIn(c.coordinator.term) && !c.coordinator.syncSetConfirmed && !c.bugs.skipSyncSetConfirmation {
 		c.coordinator.syncSetConfirmed = c.proposeToRaft(command{ConfirmSyncSet: true}) == nil
 	}
 }
 
 // awaitsSyncSetConfirmation reports whether the synchronous set may be removed if the current term ends now.
 func (c *stateMachine) awaitsSyncSetConfirmation() bool {
-	s, term := c.state.SyncSet, c.raft.BasicStatus().GetTerm()
-	return c.appliedTerm < term || len(s.Value) > 0 && s.Term < term // the set may be in entries that are not applied yet
+	term := c.raft.BasicStatus().GetTerm()
+	return c.appliedTerm < term || c.state.SyncSet.isUnconfirmedIn(term) // the set may be in entries that are not applied yet
 }
 
 // storeDeadServers stores the list of dead servers that arrived with a leader record from the
