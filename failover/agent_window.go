@@ -23,9 +23,9 @@ func (r *Runner) AwaitLeaderRestartable(ctx context.Context) error {
 }
 
 // AwaitLeaderGuarded waits until the agents have noticed the end of a maintenance window, so that they can be stopped.
-// A timeout is no error, because the window has ended all the same.
-func (r *Runner) AwaitLeaderGuarded(ctx context.Context) {
-	r.agents.awaitAgents(ctx, agentproto.LeasePace(r.o.Timeout), isStillInWindow)
+// It reports whether they have. The window has ended either way.
+func (r *Runner) AwaitLeaderGuarded(ctx context.Context) bool {
+	return r.agents.awaitAgents(ctx, agentproto.LeasePace(r.o.Timeout), isStillInWindow)
 }
 
 // isStillInWindow applies to every node, because a stopped leader may no longer be the recorded one.

@@ -318,7 +318,14 @@ func TestLeaderRestartsAsLeaderInMaintenanceWindow(t *testing.T) {
 	must(t, s.nodes[0].Restart(t.Context()))
 	s.checkTimeline(0, 1)
 	must(t, s.election.Maintain(t.Context(), election.Maintenance{}))
-	s.runner.AwaitLeaderGuarded(t.Context())
+	s.awaitGuard(0)
+
+	must(t, s.election.Maintain(t.Context(), election.Maintenance{Until: time.Now().Add(time.Hour)}))
+	eventually(t, "the second window removes the guard", func() bool {
+		return !readServerState(s.nodes[0].DataDir()).hasStandbySignal && s.runner.AwaitLeaderRestartable(t.Context()) == nil
+	})
+	must(t, s.election.Maintain(t.Context(), election.Maintenance{}))
+	eventually(t, "the agent confirms the end of the window", func() bool { return s.runner.AwaitLeaderGuarded(t.Context()) })
 	a.stop()
 	if !readServerState(s.nodes[0].DataDir()).hasStandbySignal {
 		t.Error("an agent that was stopped just after the window has left the leader without its guard")

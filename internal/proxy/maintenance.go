@@ -32,11 +32,13 @@ func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 	if err != nil {
 		return err
 	}
-	if d == 0 {
-		p.failover.AwaitLeaderGuarded(ctx)
-		return nil
+	if d > 0 {
+		return p.failover.AwaitLeaderRestartable(ctx)
 	}
-	return p.failover.AwaitLeaderRestartable(ctx)
+	if !p.failover.AwaitLeaderGuarded(ctx) {
+		p.log.Warn("an agent has not confirmed the end of the maintenance window, so the leader may lack standby.signal")
+	}
+	return nil
 }
 
 // setMaintenanceOnCoordinator starts or ends a maintenance window, or forwards the request if another
@@ -51,11 +53,18 @@ func (p *Proxy) setMaintenanceOnCoordinator(ctx context.Context, d time.Duration
 
 // becomeOnlyVoter makes this proxy the only voter in the election of the coordinator.
 func (p *Proxy) becomeOnlyVoter(ctx context.Context) error {
+	if err := p.checkVotersCanChange(); err != nil {
+		return err
+	}
+	return p.election.VoteAlone(ctx)
+}
+
+func (p *Proxy) checkVotersCanChange() error {
 	if p.stage.Load() == stageStarting {
 		return errStarting
 	}
 	if p.election == nil {
 		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")
 	}
-	return p.election.VoteAlone(ctx)
+	return nil
 }

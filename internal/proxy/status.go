@@ -91,11 +91,8 @@ func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 // addOrRemoveVoter adds the proxy with the given ID to the voters that elect the coordinator, or removes
 // it.
 func (p *Proxy) addOrRemoveVoter(ctx context.Context, id string, add bool) error {
-	if p.stage.Load() == stageStarting {
-		return errStarting
-	}
-	if p.election == nil {
-		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")
+	if err := p.checkVotersCanChange(); err != nil {
+		return err
 	}
 	change := p.election.RemoveVoter
 	if add {
