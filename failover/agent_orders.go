@@ -41,6 +41,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		// The promotion waits for the target's agent, so a switchover tells it during the shutdown.
 		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(shuttingDown && in.isServerAt(n, c.Want))
 		response.TargetLost = c != nil && c.Phase == Promotion && in.isTargetLost(in.nodeAt(c.Target))
+		response.Losses = in.listLossesForAgent() // the agent may start a server that has missed an earlier change
 		if in.mayResumeDuringFailover(n, request) {
 			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline))
 		}

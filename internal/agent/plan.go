@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // action is a repair.
@@ -245,7 +246,18 @@ func (s *situation) planForFollower() (action, string) {
 	return doNothing, ""
 }
 
-// mayDiscard is the agent's last check before a rewind or a copy. It reports whether a recorded leader
+// findMissedBranch returns where a recorded leader change has left the stopped server's timeline, or 0.
+// The latest one counts, because a cluster begins with timeline 1 again after pg_upgrade.
+func (s *state) findMissedBranch() (branch lsn.LSN) {
+	for _, l := range s.order.Losses {
+		if l.Timeline == s.server.timeline && l.Timeline < s.order.Timeline {
+			branch = l.Branch
+		}
+	}
+	return branch
+}
+
+// mayDiscard is the agent's last check before a rewind, a copy or a start. It reports whether a recorded leader
 // change gave up the commit. One failover.timeout allows for the difference between the hosts' clocks.
 func (s *state) mayDiscard(c rejoiner.DivergedCommit) bool {
 	return slices.ContainsFunc(s.order.Losses, func(l agentproto.Loss) bool {

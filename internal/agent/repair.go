@@ -206,7 +206,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, time.Now(), s.server.pid
 		return r.shutDownLeader(ctx, &s.state)
 	}
-	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
+	run := map[action]func(context.Context, string) error{startServer: r.startFollower, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
 	s.repairedAt = time.Now()
 	r.processes = !errors.Is(err, errServerChanged) // otherwise detectTampering must see that change
@@ -282,6 +282,19 @@ func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
 		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
 		Env: s.serverEnv, Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
+}
+
+// startFollower starts the server without a rejoin, unless it could then discard commits that no leader change gave up.
+func (r *repairer) startFollower(ctx context.Context, leader string) error {
+	s := &r.situation
+	if branch := s.findMissedBranch(); branch != 0 {
+		job := r.newRejoin("")
+		job.MayDiscard, job.LeaderTimeline = s.mayDiscard, s.order.Timeline
+		if err := job.CheckStart(ctx, s.server.timeline, branch); err != nil {
+			return err
+		}
+	}
+	return r.start(ctx, leader)
 }
 
 // start starts the stopped server.

@@ -106,30 +106,3 @@ func (j *job) recallRefusal() error {
 	}
 	return cannotRewind(errors.New("an earlier attempt has found commits that the leader lacks"))
 }
-
-// HasWALUpTo reports whether the server's newest timeline is the given one, and has all WAL up to
-// end. It changes nothing.
-func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (bool, error) {
-	r.setDefaults()
-	h, err := r.findDataDir() // a postmaster that still runs can resume in spite of an error in its configuration
-	if err != nil {
-		return false, err
-	}
-	control, err := h.readControlData(ctx)
-	if err != nil {
-		return false, err
-	}
-	j := &job{localServer: h, walFormat: control.walFormat}
-	history, err := j.readLocalHistory(control)
-	if err != nil || history.current() != timeline {
-		return false, err
-	}
-	wal, closeWAL := j.openLocalWAL(history)
-	defer closeWAL()
-	last, err := wal.readToEnd(ctx, control.checkpoint, func(walRecord) {})
-	if err != nil {
-		return false, err
-	}
-	// A server flushes and sends whole pages of a record that it has not finished writing.
-	return last.end >= end || uint64(end)%j.pageSize == 0 && wal.loadPage(uint64(end)-1) == nil, nil
-}

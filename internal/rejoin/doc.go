@@ -59,5 +59,6 @@
 //	walreader.go    WAL records
 //	timeline.go     timeline histories
 //	control.go      the control file
+//	start_check.go  checking the WAL of a server that starts without a rejoin
 //	start.go        starting the server and waiting for it to stream
 package rejoin

@@ -83,10 +83,14 @@ func (j *job) writeKeptWAL(ctx context.Context, dir string, k keptWAL) error {
 			return err
 		}
 	}
+	leaderTimeline, leaderLimits := j.LeaderTimeline, map[string]int(nil)
+	if j.leader != nil {
+		leaderTimeline, leaderLimits = j.leader.history.current(), j.leader.limits
+	}
 	for name, text := range map[string]string{
-		"summary.txt":     k.formatSummary(j.leader.history.current(), time.Now()),
+		"summary.txt":     k.formatSummary(leaderTimeline, time.Now()),
 		"backup_label":    k.formatBackupLabel(),
-		"postgresql.conf": k.formatConfig(j.leader.limits),
+		"postgresql.conf": k.formatConfig(leaderLimits),
 	} {
 		if err := j.writeFile(filepath.Join(next, name), []byte(text)); err != nil {
 			return err

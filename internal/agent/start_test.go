@@ -1,0 +1,65 @@
+package agent
+
+import (
+	"fmt"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// A former leader returns while its successor is down, so it cannot rejoin.
+func TestStartDuringALaterFailover(t *testing.T) {
+	t.Parallel()
+	for _, lateCommit := range []bool{false, true} {
+		t.Run(fmt.Sprint("lateCommit=", lateCommit), func(t *testing.T) {
+			s := startSite(t, failover.Promote)
+			a := s.startAgent(0, 0)
+			s.awaitGuard(0)
+			a.stop()
+			s.nodes[0].Network().Blackhole()
+			commit := func() { eventually(t, "the old leader accepts a write", func() bool { return s.succeeds(0, write) }) }
+			commit()
+			s.awaitLeader(1)
+			eventually(t, "the change is recorded", func() bool { return len(s.election.State().Failovers) > 0 })
+			if lateCommit {
+				time.Sleep(time.Until(s.election.State().Failovers[0].PromotedAt.Add(2 * testTimeout)))
+				commit()
+			}
+			must(t, s.nodes[0].Kill())
+			must(t, s.nodes[1].Kill())
+			must(t, s.nodes[0].Network().Heal())
+			eventually(t, "the next failover has begun", func() bool { return s.election.State().Decree.Leader == "" })
+
+			s.startAgent(0, 0)
+			if lateCommit {
+				s.awaitConcern("copy its data directory")
+				if readServerState(s.nodes[0].DataDir()).pid != 0 {
+					t.Error("the server runs")
+				}
+				return
+			}
+			eventually(t, "the old leader is in recovery", func() bool { return s.succeeds(0, "SELECT 1 / pg_is_in_recovery()::int") })
+			if kept, _ := filepath.Glob(s.nodes[0].DataDir() + ".diverged/*/00000001*"); len(kept) == 0 {
+				t.Error("the diverged WAL was not kept")
+			}
+		})
+	}
+}
+
+func TestFindMissedBranch(t *testing.T) {
+	// The first two changes are from before a pg_upgrade.
+	losses := []agentproto.Loss{{Timeline: 1, Branch: 100}, {Timeline: 2, Branch: 200}, {Timeline: 1, Branch: 300}}
+	for _, c := range []struct {
+		server, leader uint32
+		want           lsn.LSN
+	}{{1, 2, 300}, {2, 2, 0}, {1, 1, 0}, {1, 0, 0}, {3, 4, 0}} {
+		s := state{server: serverState{timeline: c.server}, order: agentproto.Response{Timeline: c.leader, Losses: losses}}
+		if got := s.findMissedBranch(); got != c.want {
+			t.Errorf("%+v: %v", c, got)
+		}
+	}
+}

@@ -1,0 +1,66 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// HasWALUpTo reports whether the server's newest timeline is the given one, and has all WAL up to
+// end. It changes nothing.
+func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (bool, error) {
+	r.setDefaults()
+	j, d, err := r.findEndOfTimeline(ctx, timeline)
+	if j == nil {
+		return false, err
+	}
+	wal, closeWAL := j.openLocalWAL(d.history)
+	defer closeWAL()
+	// A server flushes and sends whole pages of a record that it has not finished writing.
+	return d.last.end >= end || uint64(end)%j.pageSize == 0 && wal.loadPage(uint64(end)-1) == nil, nil
+}
+
+// CheckStart is for a stopped server that is to start without a rejoin, although the leader has left the given
+// timeline at branch. PostgreSQL can then follow the leader, and remove the server's later WAL. So CheckStart
+// returns ErrRefused where a rejoin would, and otherwise keeps that WAL. It needs no connection to the leader.
+func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN) error {
+	return r.withLock(func() error {
+		j, d, err := r.findEndOfTimeline(ctx, timeline)
+		if errors.Is(err, errNoRecord) {
+			return nil // the start fails, or restores that WAL from the archive
+		} else if j == nil || d.last.end <= branch {
+			return err
+		}
+		d.branch = branch
+		if err := j.checkDivergedCommits(ctx, d); err != nil {
+			return err
+		}
+		if err := j.keepDivergedWAL(ctx, d); err != nil && ctx.Err() == nil { // a failover may be waiting for the server
+			r.Log.Warn("the server may discard commits that a leader change gave up", "error", err)
+		}
+		return ctx.Err()
+	})
+}
+
+// findEndOfTimeline fills the fields of a divergence that do not depend on the leader. The job has no leader. It is
+// nil after an error, or if the server's newest timeline is not the given one.
+func (r *Rejoin) findEndOfTimeline(ctx context.Context, timeline uint32) (_ *job, d divergence, err error) {
+	h, err := r.findDataDir() // a postmaster that still runs can resume in spite of an error in its configuration
+	if err != nil {
+		return nil, d, err
+	}
+	if d.control, err = h.readControlData(ctx); err != nil {
+		return nil, d, err
+	}
+	j := &job{localServer: h, walFormat: d.control.walFormat}
+	if d.history, err = j.readLocalHistory(d.control); err != nil || d.history.current() != timeline {
+		return nil, d, err
+	}
+	wal, closeWAL := j.openLocalWAL(d.history)
+	defer closeWAL()
+	if d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(walRecord) {}); err != nil {
+		return nil, d, err
+	}
+	return j, d, nil
+}
