@@ -28,7 +28,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 	stamp := time.Now().UTC().Format(timestampLayout)
 	// A mount point cannot be renamed, so its copy is made inside it.
-	newDir, inside := j.data+".new", j.isDataDirMountPoint()
+	newDir, inside := j.data+copyDirSuffix, j.isDataDirMountPoint()
 	if inside {
 		newDir = j.path(copyDirInside)
 	}
@@ -68,6 +68,10 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	}
 	return errors.Join(err, os.Remove(j.copyListFile()))
 }
+
+// copyDirSuffix names the directory that receives a base backup. Whatever is there gets removed, so
+// it must be a name that no operator would choose.
+const copyDirSuffix = ".lsnproxy-copy"
 
 // copyDirInside is where a data directory that is a mount point receives its base backup.
 const copyDirInside = OwnFilePrefix + "copy"
@@ -234,7 +238,7 @@ func (j *job) removeAbandonedCopy() error {
 	}
 	inUse := j.listSymlinkedDirs(j.data)
 	for dir := range strings.SplitSeq(string(list), "\x00") {
-		if isOurs := copyDirName.MatchString(filepath.Base(dir)) || dir == j.data+".new" || dir == j.path(copyDirInside); isOurs && !containsDir(inUse, dir) {
+		if isOurs := copyDirName.MatchString(filepath.Base(dir)) || dir == j.data+copyDirSuffix || dir == j.path(copyDirInside); isOurs && !containsDir(inUse, dir) {
 			err = errors.Join(err, os.RemoveAll(dir))
 		}
 	}

@@ -83,6 +83,22 @@ func TestRejoinCopies(t *testing.T) {
 	}
 }
 
+func TestCopyLeavesOtherDirectoriesAlone(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	others := []string{"../data.new", "../data.old", "../data.tmp", "../data.copy"}
+	for _, dir := range others {
+		s.chown(os.Mkdir(s.path(dir), 0o700), dir)
+		must(t, s.node.WriteFile(dir+"/PG_VERSION", nil))
+	}
+	must(t, s.newRejoin().Clone(soon(t), CloneOptions{Replace: true}))
+	s.checkFollows()
+	for _, dir := range others {
+		if _, err := os.Stat(s.path(dir + "/PG_VERSION")); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func TestCopyKeepsATablespaceInsideTheDataDir(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	theirs := filepath.Join(s.leader.DataDir(), "../space")
