@@ -152,6 +152,9 @@ func (in *Input) latestSyncReplicationState(c *Change) Sync {
 	if stored := in.storedSyncOf(c.Old, c.Timeline); stored.Seen && (!last.Seen || stored.isNewerThan(last)) {
 		last = stored
 	}
+	if !last.Seen {
+		last = in.recoverSyncFromOldLeader(c)
+	}
 	return in.completeIdentities(last, c.Old, c.Timeline)
 }
 

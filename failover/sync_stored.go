@@ -35,6 +35,19 @@ func (in *Input) storedSyncOf(leader string, timeline uint32) Sync {
 	return Sync{}
 }
 
+// recoverSyncFromOldLeader applies if all proxies stopped before a new leader's state was stored. Its predecessor's state
+// identifies that server. If it runs as a follower with its own WAL, its standbys do not matter. Otherwise the result is zero.
+func (in *Input) recoverSyncFromOldLeader(c *Change) Sync {
+	old, id := in.nodeAt(c.Old), in.storedIdentity(c.Old)
+	if stored := in.storedTimeline(); !in.Sync || in.Decree.Change == nil || stored == 0 || stored >= c.Timeline {
+		return Sync{}
+	}
+	if old == nil || !old.Identity.isSameServer(id) || !in.hasReceivedAtLeast(id, 0) {
+		return Sync{}
+	}
+	return Sync{Seen: true, Names: old.Names, Own: old.Name, Identity: id}
+}
+
 // storedTimeline returns the timeline of the stored state, or 0 if none is stored for this cluster.
 func (in *Input) storedTimeline() uint32 {
 	if s := in.Stored; s != nil && s.System == in.systemID() {

@@ -38,6 +38,16 @@ func (w *world) cutPower(returning ...int) {
 	}
 }
 
+// cutPowerBeforeNewLeaderIsStored makes n2 the leader, with the set of n1 still stored. Only n3 returns.
+func (w *world) cutPowerBeforeNewLeaderIsStored() {
+	stored := *w.stored
+	w.killLeader(0)
+	w.runFor(2 * w.settings.Timeout)
+	w.expectLeader("n2:5432")
+	w.cutPower(2)
+	w.stored = &stored
+}
+
 // startAsFollower starts a server as its agent does: with all its WAL, but never as a leader.
 func (s *server) startAsFollower() {
 	if s.leader {
@@ -76,6 +86,14 @@ func TestSyncPlanAfterPowerCut(t *testing.T) {
 		{"the stored set is that of an earlier leader", "ANY 1 (n2, n3)", func(w *world) {
 			w.cutPower(1, 2)
 			w.stored.Timeline--
+		}, ""},
+		{"the same, and the leader returns as a follower", "ANY 1 (n2, n3)", func(w *world) {
+			w.cutPowerBeforeNewLeaderIsStored()
+			w.servers[1].startAsFollower()
+		}, "n2:5432"},
+		{"the same, but the leader is rebuilt", "ANY 1 (n2, n3)", func(w *world) {
+			w.cutPowerBeforeNewLeaderIsStored()
+			w.rebuild(w.servers[1], w.servers[2])
 		}, ""},
 		{"the follower with the last commit stays down", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
