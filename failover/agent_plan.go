@@ -61,35 +61,6 @@ func (in *Input) hasTargetRefusedPromotion() bool {
 	return n != nil && n.isReachable() && n.Follower && n.Refused[PromoteNode] != "" && !in.hasPromoteHookSucceeded(n)
 }
 
-// oldLeaderStartTimeouts is how many times Timeout a failover waits in awaitsStartOfOldLeader.
-const oldLeaderStartTimeouts = 10
-
-// awaitsStartOfOldLeader reports whether the former leader may only be slower to start than its followers, as
-// after a restart of all hosts. It may have the only copy of commits and logical slots, and if no proxy has seen
-// its WAL, MaxLost would not limit the loss. The failover may have begun during the shutdown.
-func (in *Input) awaitsStartOfOldLeader() bool {
-	c := in.Decree.Change
-	old := in.nodeAt(c.Old)
-	if c.Restored != "" || c.ShutDownAt != 0 || old == nil || old.Dead || old.isReachable() {
-		return false
-	}
-	var first topology.Instant // since when a candidate has run
-	usesAgents := false
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if usesAgents = usesAgents || n.Agent; in.isPromotable(n) && (first == 0 || n.Began < first) {
-			first = n.Began
-		}
-	}
-	switch {
-	case c.End != 0 && first <= old.Seen:
-		return false
-	case old.Agent:
-		return in.Now.Since(max(first, in.Since)) < oldLeaderStartTimeouts*in.Timeout
-	}
-	return usesAgents && first != 0 && in.Now.Since(first) < in.Timeout // its agent may be about to report
-}
-
 // stalledFollowerTimeouts is how many times Timeout a follower of the current timeline may make no
 // progress before its agent rejoins it. A WAL receiver retries every five seconds by default.
 const stalledFollowerTimeouts = 5

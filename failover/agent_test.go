@@ -119,50 +119,6 @@ func TestPromotionWaitsForAgent(t *testing.T) {
 	}
 }
 
-func TestFailoverWaitsForALeaderThatNoProxyHasSeen(t *testing.T) {
-	for _, c := range []struct{ agent, restarted bool }{{true, true}, {true, false}, {false, true}} {
-		w := newWorld(t, 3, 3)
-		w.servers[0].agent = c.agent
-		w.killLeader(0)
-		if c.restarted {
-			w.restartProxies()
-		}
-		if s := w.runFor(5 * w.settings.Timeout); (w.decree.Leader == "") != (c.agent && c.restarted) {
-			t.Errorf("%+v: the leader is %q: %s", c, w.decree.Leader, s.Why)
-		}
-		w.runFor(oldLeaderStartTimeouts * w.settings.Timeout)
-		w.expectLeader("n2:5432")
-	}
-}
-
-// The failover begins while the hosts shut down, and a follower is the first to return.
-func TestFailoverWaitsForALeaderAfterAllServersWereDown(t *testing.T) {
-	for _, c := range []struct{ restartProxies, leaderReturns bool }{{false, true}, {true, true}, {false, false}} {
-		w := newWorld(t, 3, 3)
-		w.servers[1].up, w.servers[2].up = false, false
-		w.write(100)
-		w.advance(time.Second)
-		w.servers[0].up = false
-		w.runFor(2 * oldLeaderStartTimeouts * w.settings.Timeout)
-		if c.restartProxies {
-			w.restartProxies()
-		}
-		w.servers[1].up, w.servers[2].up, w.servers[1].agent = true, true, true
-		w.runFor(w.settings.Timeout / 2)
-		w.servers[0].agent = true
-		if s := w.runFor(5 * w.settings.Timeout); w.decree.Leader != "" || w.decree.Change.Target != "" {
-			t.Fatalf("%+v: a follower is chosen: %s", c, s.Why)
-		}
-		want := "n2:5432"
-		if c.leaderReturns {
-			w.servers[0].startAsFollower()
-			want = "n1:5432"
-		}
-		w.runFor(oldLeaderStartTimeouts * w.settings.Timeout)
-		w.expectLeader(want)
-	}
-}
-
 func TestTimeInRestoreCommandDelaysARejoin(t *testing.T) {
 	for _, c := range []struct {
 		name      string

@@ -52,8 +52,8 @@ func (in *Input) planFailover() Step {
 	if in.isOldLeaderDisputed() {
 		return in.newBlockedStep("the followers have WAL that %s lacks, and nothing shows which is right", c.Old)
 	}
-	if in.awaitsStartOfOldLeader() {
-		return Step{Phase: Measure, Node: c.Old, Why: "waiting for the agent of " + c.Old + " to start it, because it may have more WAL than its followers"}
+	if s, ok := in.planWaitForOldLeader(); ok {
+		return s
 	}
 	if len(missing) > 0 && !in.hasTimeoutPassedSinceFence() {
 		return Step{Phase: Measure, Why: "waiting for " + strings.Join(missing, ", ")}

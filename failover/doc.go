@@ -42,6 +42,7 @@
 //	leader_loss.go  deciding that the leader is lost, or back
 //	leader_restored.go  a leader that has lost WAL, or has less than its followers
 //	leader_stalled.go  replacing a leader that answers but cannot commit
+//	leader_start.go  waiting for a stopped leader to start
 //	postpone.go     not beginning a failover that would not help, or that follows too many others
 //	choose.go       choosing the target of a failover
 //	candidate.go    ranking the candidates by health and priority

@@ -32,9 +32,12 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 			leader, n.Address, n.Heard)}, true
 	}
 	n := in.nodeAt(leader)
+	if n.isReachable() && !n.Follower && in.Now.Since(max(n.Began, n.LedSince)) < in.Timeout {
+		return Step{Phase: Suspect, Node: leader, Why: "it has just started, and the other proxies may not have checked it since"}, true
+	}
 	// Right after an abandoned switchover, the other proxies' reports still include the time of that switchover.
 	aboutToResume := n.wouldResume != 0 && in.isNowFollower(n) && own.Silent < in.Timeout
-	if aboutToResume || n.Resumed != 0 && in.Now.Since(n.Resumed) < in.Timeout {
+	if aboutToResume || in.mayStartAfterWindow(n) || n.Resumed != 0 && in.Now.Since(n.Resumed) < in.Timeout {
 		return Step{Phase: Suspect, Node: leader, Why: "its agent is starting it as the leader again"}, true
 	}
 	return in.beginAutomaticFailover(fmt.Sprintf("%s has not answered %d of %d proxies for %v", leader, silent, in.Voters, in.Timeout)), true
@@ -71,7 +74,7 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 // that still has all its WAL. It then needs a promotion even in a maintenance window. A server that
 // has less WAL is being restored.
 func (in *Input) hasRestartedAsFollower(leader *Node) bool {
-	usesAgents := leader.Guarded || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent || n.AgentProblem != "" })
+	usesAgents := in.hasLeaderHadAgent(leader) || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent || n.AgentProblem != "" })
 	return usesAgents && in.isNowFollower(leader) && leader.Replayed >= leader.Wrote
 }
 

@@ -223,6 +223,7 @@ type Input struct {
 	// Maintenance is set during a maintenance window, in which an unreachable leader is not
 	// replaced.
 	Maintenance bool
+	windowSeen  topology.Instant // when this proxy last saw such a window open; 0 if it never has
 	// OldLeaderLease is, once a target is chosen, the time until which the former leader's agent
 	// may let that server accept writes. It is 0 if the agent has confirmed the fence.
 	OldLeaderLease topology.Instant

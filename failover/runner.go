@@ -146,8 +146,9 @@ type Runner struct {
 	advisor          advisor
 	transfer         transferTimer
 	privileges       privilegeAudit
-	wasInMaintenance bool // a maintenance window was open at the previous iteration
-	syncStoreFailed  bool // the last attempt to store the synchronous set failed
+	wasInMaintenance bool             // a maintenance window was open at the previous iteration
+	windowSeen       topology.Instant // see Input.windowSeen
+	syncStoreFailed  bool             // the last attempt to store the synchronous set failed
 }
 
 // epochState is the coordinator's local, unreplicated state for the current epoch.
@@ -378,6 +379,10 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 		Mark: r.mark, Recorded: r.recorded, Maintenance: inMaintenance(state),
 		remembered: clusterTimeline{r.o.RememberedSystem, r.o.RememberedTimeline},
 	}
+	if in.Maintenance {
+		r.windowSeen = now
+	}
+	in.windowSeen = r.windowSeen
 	for _, p := range r.allProbes() {
 		in.Nodes = append(in.Nodes, p.snapshot())
 	}

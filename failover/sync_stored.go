@@ -25,6 +25,8 @@ type StoredSync struct {
 	Sync     Sync   `json:"sync"`
 	// Losses repeats the end of the failover history, which a single proxy forgets when it restarts.
 	Losses []recordedLoss `json:"losses,omitempty"`
+	// HadAgent is set once an agent has given this leader its standby.signal, which outlasts the agent and the proxies.
+	HadAgent bool `json:"had_agent,omitempty"`
 }
 
 // storedSyncOf returns the stored state of the given leader, or the zero Sync if there is none.
@@ -46,6 +48,11 @@ func (in *Input) recoverSyncFromOldLeader(c *Change) Sync {
 		return Sync{}
 	}
 	return Sync{Seen: true, Names: old.Names, Own: old.Name, Identity: id}
+}
+
+// hasLeaderHadAgent reports whether an agent may have left standby.signal with the recorded leader.
+func (in *Input) hasLeaderHadAgent(leader *Node) bool {
+	return leader.Guarded || in.storedSyncOf(in.Decree.Leader, in.Decree.Timeline).Seen && in.Stored.HadAgent
 }
 
 // storedTimeline returns the timeline of the stored state, or 0 if none is stored for this cluster.
@@ -117,11 +124,11 @@ func (in *Input) planStoredSyncUpdate() (*StoredSync, bool) {
 		}
 		sync.Servers = append(sync.Servers, server)
 	}
-	losses := in.listRecordedLosses()
-	if previous.Seen && sync.hasSameMembers(previous) && slices.Equal(losses, in.Stored.Losses) {
+	losses, hadAgent := in.listRecordedLosses(), in.hasLeaderHadAgent(leader)
+	if previous.Seen && sync.hasSameMembers(previous) && slices.Equal(losses, in.Stored.Losses) && hadAgent == in.Stored.HadAgent {
 		return nil, false
 	}
-	return &StoredSync{System: in.systemID(), Leader: d.Leader, Timeline: d.Timeline, Sync: sync, Losses: losses}, true
+	return &StoredSync{System: in.systemID(), Leader: d.Leader, Timeline: d.Timeline, Sync: sync, Losses: losses, HadAgent: hadAgent}, true
 }
 
 // hasSameMembers reports whether two stored states differ only in ways that do not justify a write:

@@ -1,0 +1,39 @@
+package failover
+
+import "github.com/lsnproxy/lsnproxy/topology"
+
+// oldLeaderStartTimeouts is how many times Timeout a failover waits for an agent to start the former leader.
+const oldLeaderStartTimeouts = 10
+
+// planWaitForOldLeader returns a Step if the former leader may only be slower to start than its followers, as
+// after a restart of all hosts. It may have the only copy of commits and logical slots, and if no proxy has seen
+// its WAL, MaxLost would not limit the loss. The failover may have begun during the shutdown.
+func (in *Input) planWaitForOldLeader() (Step, bool) {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	if c.Restored != "" || c.ShutDownAt != 0 || old == nil || old.Dead || old.isReachable() {
+		return Step{}, false
+	}
+	var first topology.Instant // since when a candidate has run
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.isPromotable(n) && (first == 0 || n.Began < first) {
+			first = n.Began
+		}
+	}
+	switch {
+	case c.End != 0 && first <= old.Seen:
+		return Step{}, false
+	case in.Maintenance: // its agent starts nothing
+		return Step{Phase: Maintained, Node: c.Old, Why: c.Old + " may have more WAL than its followers: start it, or end the maintenance window"}, true
+	case old.Agent:
+		return Step{Phase: Measure, Node: c.Old, Why: "waiting for the agent of " + c.Old + " to start it, because it may have more WAL than its followers"},
+			in.Now.Since(max(first, in.Since, in.windowSeen)) < oldLeaderStartTimeouts*in.Timeout
+	}
+	// No agent may have reported yet, so this applies without agents too.
+	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + " to start"}, first != 0 && in.Now.Since(first) < in.Timeout
+}
+
+// mayStartAfterWindow reports whether a maintenance window has kept the leader's agent from starting it until a moment ago.
+func (in *Input) mayStartAfterWindow(leader *Node) bool {
+	return leader.Agent && !leader.isReachable() && in.windowSeen != 0 && in.Now.Since(in.windowSeen) < in.Timeout
+}

@@ -1,0 +1,124 @@
+package failover
+
+import (
+	"testing"
+	"time"
+)
+
+// stopFollowersThenLeader leaves a commit that only the leader has, and a failover without a candidate.
+func (w *world) stopFollowersThenLeader() {
+	w.servers[1].up, w.servers[2].up = false, false
+	w.write(100)
+	w.advance(time.Second)
+	w.servers[0].up = false
+	w.runFor(2 * oldLeaderStartTimeouts * w.settings.Timeout)
+}
+
+// runInWindow runs the world in a maintenance window, which then ends.
+func (w *world) runInWindow(d time.Duration) Step {
+	w.injectBug = func(in *Input) { in.Maintenance = true }
+	s := w.runFor(d)
+	ended := w.now
+	w.injectBug = func(in *Input) { in.windowSeen = ended }
+	return s
+}
+
+func TestFailoverWaitsForALeaderThatNoProxyHasSeen(t *testing.T) {
+	for _, c := range []struct{ agent, restarted bool }{{true, true}, {true, false}, {false, true}} {
+		w := newWorld(t, 3, 3)
+		w.servers[0].agent = c.agent
+		w.killLeader(0)
+		if c.restarted {
+			w.restartProxies()
+		}
+		if s := w.runFor(5 * w.settings.Timeout); (w.decree.Leader == "") != (c.agent && c.restarted) {
+			t.Errorf("%+v: the leader is %q: %s", c, w.decree.Leader, s.Why)
+		}
+		w.runFor(oldLeaderStartTimeouts * w.settings.Timeout)
+		w.expectLeader("n2:5432")
+	}
+}
+
+// The failover begins while the hosts shut down, and a follower is the first to return.
+func TestFailoverWaitsForALeaderAfterAllServersWereDown(t *testing.T) {
+	for _, c := range []struct{ restartProxies, leaderReturns bool }{{false, true}, {true, true}, {false, false}} {
+		w := newWorld(t, 3, 3)
+		w.stopFollowersThenLeader()
+		if c.restartProxies {
+			w.restartProxies()
+		}
+		w.servers[1].up, w.servers[2].up = true, true
+		w.runFor(w.settings.Timeout / 2)
+		w.servers[0].agent = true
+		if s := w.runFor(5 * w.settings.Timeout); w.decree.Leader != "" || w.decree.Change.Target != "" {
+			t.Fatalf("%+v: a follower is chosen: %s", c, s.Why)
+		}
+		want := "n2:5432"
+		if c.leaderReturns {
+			w.servers[0].startAsFollower()
+			want = "n1:5432"
+		}
+		w.runFor(oldLeaderStartTimeouts * w.settings.Timeout)
+		w.expectLeader(want)
+	}
+}
+
+func TestWindowHoldsAFailoverThatWaitsForTheLeader(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.stopFollowersThenLeader()
+	w.servers[0].agent, w.servers[1].up = true, true
+	if s := w.runInWindow(2 * oldLeaderStartTimeouts * w.settings.Timeout); s.Phase != Maintained {
+		t.Fatalf("in the window: %+v", s)
+	}
+	if s := w.runFor(5 * w.settings.Timeout); w.decree.Leader != "" || w.decree.Change.Target != "" {
+		t.Fatalf("the agent had no time after the window: %+v", s)
+	}
+	w.runFor(oldLeaderStartTimeouts * w.settings.Timeout)
+	w.expectLeader("n2:5432")
+}
+
+func TestAgentMayStartTheLeaderAfterAWindow(t *testing.T) {
+	for _, agent := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.servers[0].agent, w.servers[0].up = agent, false
+		w.runInWindow(2 * w.settings.Timeout)
+		if s := w.runFor(w.settings.Timeout / 2); (w.decree.Leader == "n1:5432") != agent {
+			t.Errorf("agent = %t: the leader is %q: %s", agent, w.decree.Leader, s.Why)
+		}
+		w.runFor(2 * w.settings.Timeout)
+		w.expectLeader("n2:5432")
+	}
+}
+
+// The agents were stopped before the proxies restarted. Without agents, an operator has made the leader a follower.
+func TestRestartedProxiesRememberTheLeadersAgent(t *testing.T) {
+	for _, agent := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.injectBug = func(in *Input) { in.Nodes[0].Guarded = agent }
+		w.runFor(time.Second)
+		w.injectBug = nil
+		w.restartProxies()
+		w.runFor(time.Second)
+		w.restartLeaderAsFollower()
+		if s := w.runInWindow(3 * w.settings.Timeout); (s.Phase == Steady) != agent {
+			t.Errorf("agent = %t: %+v", agent, s)
+		}
+	}
+}
+
+// The coordinator is the first proxy to notice that the leader is back.
+func TestReportsFromBeforeTheLeadersStartBeginNoFailover(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.servers[0].up, w.servers[1].up, w.servers[2].up = false, false, false
+	w.runInWindow(2 * w.settings.Timeout)
+	w.servers[0].up = true
+	w.advance(0)
+	w.injectBug = func(in *Input) { in.Sights[1].Silent, in.Sights[2].Silent = 2*in.Timeout, 2*in.Timeout }
+	epoch := w.decree.Epoch
+	if s := w.runFor(w.settings.Timeout / 2); w.decree.Epoch != epoch {
+		t.Errorf("a failover has begun: %+v", s)
+	}
+	if w.runFor(w.settings.Timeout); w.decree.Epoch == epoch {
+		t.Error("the majority's reports never count")
+	}
+}
