@@ -85,11 +85,20 @@ func TestRejoinCopies(t *testing.T) {
 
 func TestCopyLeavesOtherDirectoriesAlone(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
-	others := []string{"../data.new", "../data.old", "../data.tmp", "../data.copy"}
+	others := []string{"../data.rejoin", "../empty.rejoin", "../data.new", "../data.old", "../data.tmp", "../data.copy"}
 	for _, dir := range others {
 		s.chown(os.Mkdir(s.path(dir), 0o700), dir)
 		must(t, s.node.WriteFile(dir+"/PG_VERSION", nil))
 	}
+	empty := s.newRejoin()
+	empty.Data = s.path("../empty")
+	for _, err := range []error{s.newRejoin().CheckHost(soon(t)), s.newRejoin().Run(soon(t)), empty.Clone(soon(t), CloneOptions{Name: "new"})} {
+		if err == nil || !strings.Contains(err.Error(), "has other files") {
+			t.Errorf("with someone else's work directory: %v", err)
+		}
+	}
+	must(t, os.Rename(s.path("../data.rejoin"), s.path("../data.mine")))
+	others[0] = "../data.mine"
 	must(t, s.newRejoin().Clone(soon(t), CloneOptions{Replace: true}))
 	s.checkFollows()
 	for _, dir := range others {

@@ -101,6 +101,9 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	if h.data, err = resolveDataDir(r.Data); err != nil {
 		return err
 	}
+	if err := h.checkWorkDirIsOurs(); err != nil {
+		return err
+	}
 	if err := h.clearEmptiedDir(); err != nil {
 		return err
 	}

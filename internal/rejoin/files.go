@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -141,6 +142,18 @@ func (h *localServer) mkdir(path string) error {
 // workDir returns the directory that holds the server's saved configuration files and WAL during a
 // rewind. It is removed afterwards, unless the rewind was interrupted.
 func (h *localServer) workDir() string { return h.data + ".rejoin" }
+
+// checkWorkDirIsOurs fails if someone else has a directory of that name, which a rejoin would use and then remove.
+func (h *localServer) checkWorkDirIsOurs() error {
+	entries, _ := os.ReadDir(h.workDir()) // one that cannot be read cannot be removed either
+	for _, e := range entries {
+		path := filepath.Join(h.workDir(), strings.TrimSuffix(e.Name(), ".new"))
+		if !slices.Contains([]string{h.savedFilesDir(), h.savedWALDir(), h.copyListFile()}, path) {
+			return fmt.Errorf("a rejoin needs the name %s, but that directory has other files, such as %q: rename it", h.workDir(), e.Name())
+		}
+	}
+	return nil
+}
 
 // savedFilesDir returns the directory that holds the server-specific files during a rewind.
 func (h *localServer) savedFilesDir() string { return filepath.Join(h.workDir(), "own") }

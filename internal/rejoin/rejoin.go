@@ -259,6 +259,9 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if err != nil {
 		return nil, err
 	}
+	if err := h.checkWorkDirIsOurs(); err != nil {
+		return nil, err
+	}
 	if err := h.mkdir(h.workDir()); err != nil {
 		return nil, fmt.Errorf("could not create a work directory next to the data directory: %w", err)
 	}
