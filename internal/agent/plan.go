@@ -6,7 +6,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
-	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // action is a repair.
@@ -48,6 +47,7 @@ type situation struct {
 	interrupted bool // an unfinished rejoin forbids starting the server
 	refused     bool // see rejoiner.WasRefused
 
+	startChecked bool         // checkStart has passed in the previous situation
 	startFailed  bool         // the latest attempt to start or rejoin the server failed
 	cannotRejoin bool         // that attempt was a rejoin that could not begin, for example without a free connection
 	lacksRoom    bool         // it found the disk full, while the server has WAL that is not archived
@@ -244,17 +244,6 @@ func (s *situation) planForFollower() (action, string) {
 		return rejoin, s.order.Rejoin
 	}
 	return doNothing, ""
-}
-
-// findMissedBranch returns where a recorded leader change has left the stopped server's timeline, or 0.
-// The latest one counts, because a cluster begins with timeline 1 again after pg_upgrade.
-func (s *state) findMissedBranch() (branch lsn.LSN) {
-	for _, l := range s.order.Losses {
-		if l.Timeline == s.server.timeline && l.Timeline < s.order.Timeline {
-			branch = l.Branch
-		}
-	}
-	return branch
 }
 
 // mayDiscard is the agent's last check before a rewind, a copy or a start. It reports whether a recorded leader

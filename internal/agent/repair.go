@@ -36,6 +36,8 @@ type repairer struct {
 	lastWrite  time.Time // the result of findLastWrite before the latest attempt to use the stopped server's files
 
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
+
+	checkedStart bool // checkStart has passed since the situation was last updated
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -80,6 +82,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	was := s.server
 	s.state, r.situationChanged = r.snapshot()
 	s.now = time.Now()
+	s.startChecked, r.checkedStart = r.checkedStart && s.order.Epoch == r.epoch, false
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
 	if s.shutDownPID == 0 && s.server.stopping && s.guard.ShutDownPID == s.server.pid {
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
@@ -178,6 +181,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	if s.needsBacklogCopy(next) && r.copyBacklog(ctx) {
 		return errServerChanged
 	}
+	if next == startServer && !s.startChecked {
+		if err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, r.checkStart); err != nil {
+			return err
+		}
+	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:
@@ -206,7 +214,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, time.Now(), s.server.pid
 		return r.shutDownLeader(ctx, &s.state)
 	}
-	run := map[action]func(context.Context, string) error{startServer: r.startFollower, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
+	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
 	s.repairedAt = time.Now()
 	r.processes = !errors.Is(err, errServerChanged) // otherwise detectTampering must see that change
@@ -282,19 +290,6 @@ func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
 		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
 		Env: s.serverEnv, Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
-}
-
-// startFollower starts the server without a rejoin, unless it could then discard commits that no leader change gave up.
-func (r *repairer) startFollower(ctx context.Context, leader string) error {
-	s := &r.situation
-	if branch := s.findMissedBranch(); branch != 0 {
-		job := r.newRejoin("")
-		job.MayDiscard, job.LeaderTimeline = s.mayDiscard, s.order.Timeline
-		if err := job.CheckStart(ctx, s.server.timeline, branch); err != nil {
-			return err
-		}
-	}
-	return r.start(ctx, leader)
 }
 
 // start starts the stopped server.

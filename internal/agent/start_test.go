@@ -63,3 +63,39 @@ func TestFindMissedBranch(t *testing.T) {
 		}
 	}
 }
+
+// The archive has the timeline of a server that someone has promoted, and that lacks the follower's last commit.
+func TestStartBesideAnUnrecordedTimeline(t *testing.T) {
+	t.Parallel()
+	for _, lacksCommit := range []bool{false, true} {
+		t.Run(fmt.Sprint("lacksCommit=", lacksCommit), func(t *testing.T) {
+			s := startSite(t, failover.Promote)
+			n := s.nodes[1]
+			a := s.startAgent(1, 1)
+			eventually(t, "the agent has verified its server", func() bool { return s.runner.Status().Nodes[1].CanShutDown })
+			a.stop()
+			must(t, n.Set(t.Context(), "restore_command", "cp archived-%f %p"))
+			conn, err := s.connectDirectly(t.Context(), 0)
+			must(t, err)
+			defer conn.Close(t.Context())
+			var branch string
+			must(t, conn.QueryRow(t.Context(), "SELECT pg_current_wal_insert_lsn()::text").Scan(&branch))
+			eventually(t, "the leader accepts a write", func() bool { return s.succeeds(0, write) })
+			eventually(t, "the follower has it", func() bool { return s.succeeds(1, "SELECT 1 / count(*) FROM t") })
+			must(t, n.Kill())
+			must(t, s.nodes[0].Kill())
+			if !lacksCommit {
+				branch = "1/0"
+			}
+			must(t, n.WriteFile("archived-00000002.history", []byte("1\t"+branch+"\tno recovery target specified\n")))
+			eventually(t, "a failover has begun", func() bool { return s.election.State().Decree.Leader == "" })
+
+			s.startAgent(1, 1)
+			if lacksCommit {
+				s.awaitConcern("copy its data directory")
+			} else {
+				eventually(t, "the follower runs", func() bool { return s.succeeds(1, "SELECT 1") })
+			}
+		})
+	}
+}

@@ -3,6 +3,7 @@ package rejoin
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -21,8 +22,8 @@ func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (
 	return d.last.end >= end || uint64(end)%j.pageSize == 0 && wal.loadPage(uint64(end)-1) == nil, nil
 }
 
-// CheckStart is for a stopped server that is to start without a rejoin, although the leader has left the given
-// timeline at branch. PostgreSQL can then follow the leader, and remove the server's later WAL. So CheckStart
+// CheckStart is for a stopped server that is to start without a rejoin, although another server has left the given
+// timeline at branch. PostgreSQL can then follow that server, and remove the server's later WAL. So CheckStart
 // returns ErrRefused where a rejoin would, and otherwise keeps that WAL. It needs no connection to the leader.
 func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN) error {
 	return r.withLock(func() error {
@@ -41,6 +42,23 @@ func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN
 		}
 		return ctx.Err()
 	})
+}
+
+// FindArchivedBranch returns where the next timeline in the WAL archive leaves the given one. The result is 0 if
+// restore_command does not find such a timeline within the limit.
+func (r *Rejoin) FindArchivedBranch(ctx context.Context, timeline uint32, limit time.Duration) lsn.LSN {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return 0 // a start reports that
+	}
+	text, _ := h.sampleArchive(ctx, historyFileName(timeline+1), limit) // the server may be able to run a command that the agent cannot
+	next, _ := parseHistory(timeline+1, string(text))                   // PostgreSQL does not follow an invalid one
+	for _, s := range next {
+		if s.id == timeline {
+			return s.end
+		}
+	}
+	return 0
 }
 
 // findEndOfTimeline fills the fields of a divergence that do not depend on the leader. The job has no leader. It is

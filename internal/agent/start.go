@@ -1,0 +1,43 @@
+package agent
+
+import (
+	"context"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// archiveLookupTimeouts is how many times failover.timeout checkStart waits for restore_command. The server's
+// start would wait for the same command.
+const archiveLookupTimeouts = 10
+
+// checkStart fails if a start without a rejoin could discard commits that no leader change gave up. The check can take
+// long, so it ends with errServerChanged, and the start is planned again: an operator may have begun to work on the server.
+func (r *repairer) checkStart(ctx context.Context, leader string) error {
+	s, job := &r.situation, r.newRejoin("")
+	job.MayDiscard, job.LeaderTimeline = s.mayDiscard, s.order.Timeline
+	branch := s.findMissedBranch()
+	if branch == 0 && leader == "" && !s.hasGuard { // someone may have promoted a server that is not adopted yet
+		branch, job.LeaderTimeline = job.FindArchivedBranch(ctx, s.server.timeline, archiveLookupTimeouts*s.timeout), s.server.timeline+1
+	} else if branch == 0 {
+		return nil
+	}
+	if branch != 0 {
+		if err := job.CheckStart(ctx, s.server.timeline, branch); err != nil {
+			s.startFailed, s.cannotRejoin = true, false
+			return err
+		}
+	}
+	r.checkedStart = true
+	return errServerChanged
+}
+
+// findMissedBranch returns where a recorded leader change has left the stopped server's timeline, or 0.
+// The latest one counts, because a cluster begins with timeline 1 again after pg_upgrade.
+func (s *state) findMissedBranch() (branch lsn.LSN) {
+	for _, l := range s.order.Losses {
+		if l.Timeline == s.server.timeline && l.Timeline < s.order.Timeline {
+			branch = l.Branch
+		}
+	}
+	return branch
+}
