@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,6 +39,7 @@ type repairer struct {
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
 	checkedStart bool // checkStart has passed since the situation was last updated
+	skippedWAL   bool // see rejoiner.Rejoin.HasSkippedOwnWAL
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -88,7 +90,8 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
 	}
 	s.toldToStop = s.isSuspended() && (hasPendingShutdownSignal(s.server.pid) || s.server.stopping && s.server.pid != s.shutDownPID)
-	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
+	r.skippedWAL = r.skippedWAL && s.hasGuard
+	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || r.skippedWAL || job.HasLeftovers())
 	if s.hasGuard && !s.server.writable {
 		s.backlog.marked = job.HasUnarchivedWAL()
 	} else {
@@ -200,7 +203,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.owesGuard = true // trackGuard does not take a stopped server with changed files for the leader
 		return removeStandbySignal(r.Data)
 	case emptyGuard:
-		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))
+		return r.emptyGuard(ctx)
 	case stopLeader:
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)
@@ -233,6 +236,16 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		return fmt.Errorf("%w; %s", err, startByHandAdvice)
 	}
 	return err
+}
+
+// emptyGuard makes a former leader that streams an ordinary follower, unless it turns out to need a rejoin.
+func (r *repairer) emptyGuard(ctx context.Context) (err error) {
+	job := r.newRejoin("")
+	job.LedTimeline = r.situation.guard.Led
+	if r.skippedWAL, err = job.HasSkippedOwnWAL(ctx); err != nil || r.skippedWAL {
+		return cmp.Or(err, errServerChanged)
+	}
+	return errors.Join(job.RecordFinishedTimeline(job.LedTimeline), writeStandbySignal(r.Data, nil, false))
 }
 
 // recordResult reports a failure, and delays the next attempt of the action.

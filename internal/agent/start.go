@@ -14,7 +14,7 @@ const archiveLookupTimeouts = 10
 // long, so it ends with errServerChanged, and the start is planned again: an operator may have begun to work on the server.
 func (r *repairer) checkStart(ctx context.Context, leader string) error {
 	s, job := &r.situation, r.newRejoin("")
-	job.MayDiscard, job.LeaderTimeline = s.mayDiscard, s.order.Timeline
+	job.MayDiscard, job.LeaderTimeline, job.LedTimeline = s.mayDiscard, s.order.Timeline, s.guard.Led
 	branch := s.findMissedBranch()
 	if branch == 0 && leader == "" && !s.hasGuard { // someone may have promoted a server that is not adopted yet
 		branch, job.LeaderTimeline = job.FindArchivedBranch(ctx, s.server.timeline, archiveLookupTimeouts*s.timeout), s.server.timeline+1

@@ -44,6 +44,7 @@
 //	leftovers.go    a former leader's logical slots
 //	rewind.go       pg_rewind
 //	orphans.go      files that a crash has left without WAL
+//	skipped_wal.go  a former leader that follows without having replayed its own WAL
 //	truncate.go     removing WAL that was not replayed
 //	guard.go        crash recovery; keeping a half-changed server from starting
 //	slot.go         the replication slot on the leader

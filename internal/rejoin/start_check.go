@@ -37,6 +37,9 @@ func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN
 		if err := j.checkDivergedCommits(ctx, d); err != nil {
 			return err
 		}
+		if r.LedTimeline == timeline && d.control.checkpointTimeline < timeline {
+			return errMaySkipOwnWAL
+		}
 		if err := j.keepDivergedWAL(ctx, d); err != nil && ctx.Err() == nil { // a failover may be waiting for the server
 			r.Log.Warn("the server may discard commits that a leader change gave up", "error", err)
 		}
@@ -61,18 +64,11 @@ func (r *Rejoin) FindArchivedBranch(ctx context.Context, timeline uint32, limit 
 	return 0
 }
 
-// findEndOfTimeline fills the fields of a divergence that do not depend on the leader. The job has no leader. It is
-// nil after an error, or if the server's newest timeline is not the given one.
-func (r *Rejoin) findEndOfTimeline(ctx context.Context, timeline uint32) (_ *job, d divergence, err error) {
-	h, err := r.findDataDir() // a postmaster that still runs can resume in spite of an error in its configuration
-	if err != nil {
-		return nil, d, err
-	}
-	if d.control, err = h.readControlData(ctx); err != nil {
-		return nil, d, err
-	}
-	j := &job{localServer: h, walFormat: d.control.walFormat}
-	if d.history, err = j.readLocalHistory(d.control); err != nil || d.history.current() != timeline {
+// findEndOfTimeline adds the last record to the result of readTimelines. The job is nil after an error, or if the
+// server's newest timeline is not the given one.
+func (r *Rejoin) findEndOfTimeline(ctx context.Context, timeline uint32) (*job, divergence, error) {
+	j, d, err := r.readTimelines(ctx)
+	if err != nil || d.history.current() != timeline {
 		return nil, d, err
 	}
 	wal, closeWAL := j.openLocalWAL(d.history)
@@ -81,4 +77,18 @@ func (r *Rejoin) findEndOfTimeline(ctx context.Context, timeline uint32) (_ *job
 		return nil, d, err
 	}
 	return j, d, nil
+}
+
+// readTimelines returns a job without a leader, and a divergence with only the control file and the history.
+func (r *Rejoin) readTimelines(ctx context.Context) (j *job, d divergence, err error) {
+	h, err := r.findDataDir() // a postmaster that still runs can resume in spite of an error in its configuration
+	if err != nil {
+		return nil, d, err
+	}
+	if d.control, err = h.readControlData(ctx); err != nil {
+		return nil, d, err
+	}
+	j = &job{localServer: h, walFormat: d.control.walFormat}
+	d.history, err = j.readLocalHistory(d.control)
+	return j, d, err
 }
