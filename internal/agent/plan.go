@@ -169,7 +169,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return doNothing, "" // someone may restart it as the leader
 	case s.order.Dead, s.mayBeStoppedForWork(), s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""
-	case current && s.hasGuard && !hasLeader && s.now.Sub(s.serverChanged) < s.timeout/3:
+	case current && s.hasGuard && !hasLeader && min(s.now.Sub(s.serverChanged), s.now.Sub(s.windowEndedAt)) < s.timeout/3:
 		return doNothing, "" // the coordinator is about to let it resume, or to name its successor
 	case s.server.system == 0:
 		return needPerson, "the data directory has no readable control file; lsnproxy clone fills an empty one"

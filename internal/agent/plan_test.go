@@ -117,6 +117,9 @@ func TestPlanRepair(t *testing.T) {
 		{"a leftover recovery.signal in a window", changes{maintenance, func(s *situation) { s.server.hasRecoverySignal = true }}, removeSignal},
 		{"stopped after it accepted writes during a failover", changes{bystander, stopped, func(s *situation) { s.guard.Rival = true }}, needPerson},
 		{"a crashed leader", changes{stopped}, startServer},
+		{"stopped until a window has just ended", changes{stopped, maintenance, func(s *situation) {
+			s.recordResponse(agentproto.Response{Coordinator: true, Promote: true, Timeline: 1}, now, now)
+		}}, doNothing},
 		{"just crashed", changes{stopped, func(s *situation) { s.serverChanged = now }}, doNothing},
 		{"a replaced leader", changes{stopped, replaced}, rejoin},
 		{"a replaced leader without a coordinator", changes{stopped, replaced, isolated}, doNothing},

@@ -38,6 +38,8 @@ type state struct {
 	order     agentproto.Response // the coordinator's latest response
 	orderedAt time.Time           // when the request for it was sent
 
+	windowEndedAt time.Time // when an order last ended a maintenance window
+
 	grantedAt  time.Time // when the coordinator's latest lease was requested
 	leaseUntil time.Time
 	// revokedAt is when the latest order to fence arrived. Leases requested before it are void.
@@ -114,6 +116,9 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 	was := s.order
 	fenceApplies := r.Fence != "" && s.server.writable && !s.orderedAt.After(s.serverChanged) // see explainFence
 	s.order, s.orderedAt, s.active, s.others = r, sentAt, r.Promote, r.Others
+	if was.Maintenance && !r.Maintenance {
+		s.windowEndedAt = now
+	}
 	lowered := r.Timeout > 0 && r.Timeout < s.timeout
 	if r.Timeout > 0 {
 		s.timeout = r.Timeout
