@@ -72,10 +72,14 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 
 // hasRestartedAsFollower reports whether an agent's standby.signal has made the leader a follower
 // that still has all its WAL. It then needs a promotion even in a maintenance window. A server that
-// has less WAL is being restored.
+// has less WAL, or may have, is being restored.
 func (in *Input) hasRestartedAsFollower(leader *Node) bool {
 	usesAgents := in.hasLeaderHadAgent(leader) || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent || n.AgentProblem != "" })
-	return usesAgents && in.isNowFollower(leader) && leader.Replayed >= leader.Wrote
+	required := leader.Wrote
+	if required == 0 { // this proxy has started since the server last led
+		required = in.findRequiredWAL(leader)
+	}
+	return usesAgents && in.isNowFollower(leader) && !leader.HasTarget && required != 0 && leader.Replayed >= required
 }
 
 // beginAutomaticFailover returns the Step that stops all writes in order to replace the recorded

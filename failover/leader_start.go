@@ -11,7 +11,7 @@ const oldLeaderStartTimeouts = 10
 func (in *Input) planWaitForOldLeader() (Step, bool) {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if c.Restored != "" || c.ShutDownAt != 0 || old == nil || old.Dead || old.isReachable() {
+	if c.Restored != "" || old == nil || old.Dead || old.isReachable() {
 		return Step{}, false
 	}
 	var first topology.Instant // since when a candidate has run

@@ -122,3 +122,22 @@ func TestReportsFromBeforeTheLeadersStartBeginNoFailover(t *testing.T) {
 		t.Error("the majority's reports never count")
 	}
 }
+
+// The proxies have restarted, and have never seen the leader accept writes.
+func TestWindowHoldsALeaderThatMayBeRestored(t *testing.T) {
+	for _, c := range []struct{ restored, followersUp bool }{{false, true}, {false, false}, {true, true}, {true, false}} {
+		w := newWorld(t, 3, 3)
+		leader := w.servers[0]
+		backup := leader.received
+		w.write(100)
+		w.advance(time.Second)
+		if w.cutPower(); c.restored {
+			leader.received, leader.replayed = backup, backup
+		}
+		leader.startAsFollower()
+		leader.agent, w.servers[1].up, w.servers[2].up = true, c.followersUp, c.followersUp
+		if s := w.runInWindow(3 * w.settings.Timeout); (s.Phase == Maintained) != (c.restored || !c.followersUp) || s.Phase == Maintained && w.decree.Change != nil {
+			t.Errorf("%+v: %+v", c, s)
+		}
+	}
+}

@@ -390,7 +390,7 @@ func TestAgentsMayNotDiscardWhatTheNewLeaderSeemedToHave(t *testing.T) {
 
 func TestLeaderWithARefusedAgentIsPromotedInAWindow(t *testing.T) {
 	in := newAgentInput()
-	in.Nodes[0].Follower = true
+	in.Nodes[0].Follower, in.Nodes[0].Wrote, in.Nodes[0].Replayed = true, 1000, 1000
 	for problem, want := range map[string]bool{"": false, "its agent does not have this proxy's http_token": true} {
 		if in.Nodes[0].AgentProblem = problem; in.hasRestartedAsFollower(&in.Nodes[0]) != want {
 			t.Errorf("with the problem %q: want %v", problem, want)
