@@ -50,6 +50,7 @@ type guard struct {
 	Dormant bool `json:"dormant,omitempty"`
 	// ShutDownPID tells a restarted agent which postmaster is shutting down for a switchover.
 	ShutDownPID int `json:"shut_down_pid,omitempty"`
+	rejoiner.PromotionRecord
 
 	isLink bool
 }
@@ -79,6 +80,9 @@ func (s *state) buildGuard(was guard) guard {
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
 	g.Restored = s.order.Restored || was.Restored && !s.order.Coordinator
+	if s.server.lacksCheckpoint {
+		g.NoCheckpointOn = g.Timeline
+	}
 	if s.order.ShutDown || was.ShutDownPID == s.server.pid {
 		g.ShutDownPID = s.server.pid
 	}
@@ -93,7 +97,7 @@ func (s *state) buildGuard(was guard) guard {
 
 func (g guard) isSame(o guard) bool {
 	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Led == o.Led && g.Rival == o.Rival && g.Promoted == o.Promoted &&
-		g.Restored == o.Restored && g.Dormant == o.Dormant && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
+		g.Restored == o.Restored && g.Dormant == o.Dormant && g.PromotionRecord == o.PromotionRecord && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
 }
 
 // writeGuard creates or updates the guard.

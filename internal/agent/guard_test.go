@@ -5,6 +5,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // On a full disk, a file can be written only where it already has a block.
@@ -34,5 +39,32 @@ func TestGuardNeedsNoNewSpace(t *testing.T) {
 		if _, ok := readGuard(data, "n1"); err == nil || !ok {
 			t.Errorf("link %v: after a write that gave %v, the guard exists: %v", asLink, err, ok)
 		}
+	}
+}
+
+func TestGuardRecordsMissingCheckpoint(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"checkpoint_timeout": "1h"}})
+	n := c.Followers()[0]
+	run := func(n *pgcluster.Node, sql string) {
+		conn, err := pgx.Connect(t.Context(), n.URL("postgres"))
+		must(t, err)
+		_, err = conn.Exec(t.Context(), sql)
+		must(t, errors.Join(err, conn.Close(t.Context())))
+	}
+	build := func(n *pgcluster.Node) guard {
+		return (&state{server: readServerState(n.DataDir())}).buildGuard(guard{})
+	}
+	if g := build(c.Leader()); g.NoCheckpointOn != 0 {
+		t.Errorf("on timeline 1: %+v", g)
+	}
+	run(c.Leader(), "CREATE TABLE filler AS SELECT generate_series(1, 20000)") // its pages make the first checkpoint slow
+	must(t, c.WaitStreaming(t.Context()))
+	run(n, "SELECT pg_promote()")
+	eventually(t, "the promotion ends", func() bool { return build(n).Timeline == 2 })
+	before := build(n)
+	run(n, "CHECKPOINT")
+	if after := build(n); before.NoCheckpointOn != 2 || after.NoCheckpointOn != 0 || after.isSame(before) {
+		t.Errorf("%+v before the checkpoint, and %+v after it", before, after)
 	}
 }

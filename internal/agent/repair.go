@@ -39,7 +39,7 @@ type repairer struct {
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
 	checkedStart bool // checkStart has passed since the situation was last updated
-	skippedWAL   bool // see rejoiner.Rejoin.HasSkippedOwnWAL
+	skippedWAL   bool // see rejoiner.Rejoin.MayHaveSkippedOwnWAL
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -241,11 +241,10 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 // emptyGuard makes a former leader that streams an ordinary follower, unless it turns out to need a rejoin.
 func (r *repairer) emptyGuard(ctx context.Context) (err error) {
 	job := r.newRejoin("")
-	job.LedTimeline = r.situation.guard.Led
-	if r.skippedWAL, err = job.HasSkippedOwnWAL(ctx); err != nil || r.skippedWAL {
+	if r.skippedWAL, err = job.MayHaveSkippedOwnWAL(ctx); err != nil || r.skippedWAL {
 		return cmp.Or(err, errServerChanged)
 	}
-	return errors.Join(job.RecordFinishedTimeline(job.LedTimeline), writeStandbySignal(r.Data, nil, false))
+	return errors.Join(job.RecordFinishedTimeline(r.situation.guard.Led), writeStandbySignal(r.Data, nil, false))
 }
 
 // recordResult reports a failure, and delays the next attempt of the action.

@@ -38,6 +38,8 @@ type serverState struct {
 	stopping bool   // it is shutting down
 	clean    bool   // the server was shut down cleanly
 	timeline uint32 // the newest timeline that has WAL; set unless the server runs in recovery
+	// lacksCheckpoint is set if the latest checkpoint is on an earlier timeline than that.
+	lacksCheckpoint bool
 	// becomesLeader is set while a writable server starts, recovers or ends its promotion. It cannot be guarded without a
 	// stop: it may not have looked for standby.signal yet, and with that file it would pass for a follower.
 	becomesLeader bool
@@ -105,6 +107,7 @@ func readServerState(data string) (s serverState) {
 	}
 	if s.writable || s.pid == 0 || s.stopping || s.singleUser {
 		s.timeline = findNewestTimeline(data)
+		s.lacksCheckpoint = control.checkpointTimeline < s.timeline
 	}
 	return s
 }
@@ -169,12 +172,13 @@ func parseLockFile(text string) (pid int, status string) {
 	return pid, status
 }
 
-// controlFile holds the first, the fourth and the sixth field of pg_control, which are the same in
+// controlFile holds fields at the start of pg_control, whose offsets are the same in
 // every supported version.
 type controlFile struct {
-	system     uint64
-	state      uint32
-	checkpoint lsn.LSN
+	system             uint64
+	state              uint32
+	checkpoint         lsn.LSN
+	checkpointTimeline uint32
 }
 
 // readControlFile returns zeros if it cannot read the file.
@@ -184,11 +188,12 @@ func readControlFile(data string) controlFile {
 		return controlFile{}
 	}
 	defer f.Close()
-	var head [40]byte
+	var head [52]byte
 	if _, err := io.ReadFull(f, head[:]); err != nil {
 		return controlFile{}
 	}
-	return controlFile{binary.NativeEndian.Uint64(head[:]), binary.NativeEndian.Uint32(head[16:]), lsn.LSN(binary.NativeEndian.Uint64(head[32:]))}
+	order := binary.NativeEndian
+	return controlFile{order.Uint64(head[:]), order.Uint32(head[16:]), lsn.LSN(order.Uint64(head[32:])), order.Uint32(head[48:])}
 }
 
 // findNewestTimeline returns the highest timeline that has a WAL segment, or 1. For a leader that is

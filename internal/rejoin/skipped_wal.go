@@ -2,7 +2,9 @@ package rejoin
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"os"
 	"slices"
 )
 
@@ -12,27 +14,39 @@ import (
 
 var (
 	errMaySkipOwnWAL = errors.New("it crashed before its first checkpoint as the leader, and would show wrong rows unless it is rejoined first")
-	errSkippedOwnWAL = errors.New("the server has followed a later timeline without undoing its own last changes")
+	errSkippedOwnWAL = errors.New("the server has followed a later timeline, and may not have undone its own last changes")
 )
 
-// HasSkippedOwnWAL reports whether the former leader of LedTimeline has followed a later timeline, which branches off
-// before the end of its own WAL. The server may be running.
-func (r *Rejoin) HasSkippedOwnWAL(ctx context.Context) (bool, error) {
-	r.setDefaults()
-	j, d, err := r.readTimelines(ctx)
-	return err == nil && j.hasSkippedOwnWAL(d.history), err
+// PromotionRecord is the part of an agent's standby.signal that a rejoin reads.
+type PromotionRecord struct {
+	// NoCheckpointOn is the timeline that the server leads, until it has a checkpoint on it. Then it is 0.
+	NoCheckpointOn uint32 `json:"no_checkpoint_on,omitempty"`
 }
 
-// hasSkippedOwnWAL cannot tell once the server has removed the segment with the branch point.
-func (j *job) hasSkippedOwnWAL(h history) bool {
-	i := slices.IndexFunc(h, func(s timelineSpan) bool { return s.id == j.LedTimeline })
+// MayHaveSkippedOwnWAL reports whether a former leader without a checkpoint has followed a later timeline, which may
+// branch off before the end of its own WAL. The server may be running.
+func (r *Rejoin) MayHaveSkippedOwnWAL(ctx context.Context) (bool, error) {
+	r.setDefaults()
+	j, d, err := r.readTimelines(ctx)
+	return err == nil && j.mayHaveSkippedOwnWAL(d.history), err
+}
+
+func (j *job) mayHaveSkippedOwnWAL(h history) bool {
+	var promotion PromotionRecord
+	text, _ := os.ReadFile(j.path("standby.signal")) // only an agent's file has the record
+	_ = json.Unmarshal(text, &promotion)
+	i := slices.IndexFunc(h, func(s timelineSpan) bool { return s.id == promotion.NoCheckpointOn })
 	if i < 0 || h[i].id == h.current() {
 		return false
 	}
-	own := slices.Clone(h[:i+1])
+	own, branch := slices.Clone(h[:i+1]), h[i].end
 	own[i].end = noEnd
 	wal, closeWAL := j.openLocalWAL(own)
 	defer closeWAL()
-	_, err := wal.readRecord(h[i].end)
-	return err == nil
+	// PostgreSQL removes the server's later segments when it follows the next timeline, and this one at a restartpoint.
+	if wal.loadPage(uint64(branch)/j.segmentSize*j.segmentSize) != nil {
+		return true
+	}
+	_, err := wal.readRecord(branch)
+	return !errors.Is(err, errNoRecord)
 }

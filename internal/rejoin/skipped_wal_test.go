@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"encoding/json"
 	"errors"
 	"strings"
 	"testing"
@@ -12,39 +13,61 @@ import (
 // The second leader crashes before its first checkpoint, and follows the third from the archive.
 func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 2, map[string]string{"checkpoint_timeout": "1h"})
-	first, n, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
-	query(t, first, "CREATE TABLE filler AS SELECT generate_series(1, 20000)") // its pages make the checkpoint slow
-	u.insert(first, "early")
-	u.awaitRows(n, first)
-	must(t, first.Stop(pgcluster.Fast))
-	u.promote(n)
-	must(t, next.Set(soon(t), "primary_conninfo", n.URL("postgres")))
-	u.insert(n, "also shared")
-	u.awaitRows(next, n)
-	u.promote(next)
-	u.insert(n, "lost")
-	must(t, n.Kill())
+	for name, c := range map[string]struct{ diverges, atBoundary bool }{
+		"within a segment":        {diverges: true},
+		"at a segment's boundary": {diverges: true, atBoundary: true},
+		"nothing to skip":         {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			u := newUnattended(t, 2, map[string]string{"checkpoint_timeout": "1h", "autovacuum": "off"})
+			first, n, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+			query(t, first, "CREATE TABLE filler AS SELECT generate_series(1, 20000)") // its pages make the checkpoint slow
+			u.insert(first, "early")
+			u.awaitRows(n, first)
+			must(t, first.Stop(pgcluster.Fast))
+			u.promote(n)
+			must(t, n.WriteFile("standby.signal", mustValue(json.Marshal(PromotionRecord{NoCheckpointOn: 2}))))
+			must(t, next.Set(soon(t), "primary_conninfo", n.URL("postgres")))
+			u.insert(n, "also shared")
+			if c.atBoundary {
+				end := query(t, n, "SELECT pg_switch_wal()")
+				eventually(t, "the switch is replayed", func() bool {
+					return query(t, next, "SELECT (pg_last_wal_replay_lsn() > '"+end+"')::text") == "true"
+				})
+			}
+			if u.awaitRows(next, n); c.diverges {
+				u.promote(next)
+				u.insert(n, "lost")
+				must(t, n.Kill())
+			} else {
+				must(t, n.Kill())
+				u.promote(next)
+			}
 
-	r := u.newRejoin(n, next)
-	r.LedTimeline, r.MayDiscard = 2, func(DivergedCommit) bool { return true }
-	lines := strings.Split(strings.TrimSpace(query(t, next, "SELECT pg_read_file('pg_wal/00000003.history')")), "\n")
-	if err := r.CheckStart(soon(t), 2, mustValue(lsn.Parse(strings.Fields(lines[len(lines)-1])[1]))); !errors.Is(err, errMaySkipOwnWAL) {
-		t.Errorf("before the start: %v", err)
-	}
-	if mustValue(r.HasSkippedOwnWAL(soon(t))) {
-		t.Error("the server has skipped its WAL before its start")
-	}
+			r := u.newRejoin(n, next)
+			r.LedTimeline, r.MayDiscard = 2, func(DivergedCommit) bool { return true }
+			lines := strings.Split(strings.TrimSpace(query(t, next, "SELECT pg_read_file('pg_wal/00000003.history')")), "\n")
+			branch := mustValue(lsn.Parse(strings.Fields(lines[len(lines)-1])[1]))
+			if err := r.CheckStart(soon(t), 2, branch); errors.Is(err, errMaySkipOwnWAL) != c.diverges {
+				t.Errorf("before the start: %v", err)
+			}
+			if mustValue(r.MayHaveSkippedOwnWAL(soon(t))) {
+				t.Error("the server has skipped its WAL before its start")
+			}
 
-	u.insert(next, "later")
-	must(t, n.WriteFile(autoConf, []byte(formatSetting("restore_command", "cp "+next.DataDir()+"/pg_wal/%f %p"))))
-	must(t, n.Start(soon(t)))
-	eventually(t, "the server follows", func() bool { return strings.Contains(tryQuery(n, listOrders), "later") })
-	if !mustValue(r.HasSkippedOwnWAL(soon(t))) {
-		t.Error("the skipped WAL is not noticed")
-	}
-	must(t, r.Run(soon(t)))
-	if log := u.log.String(); !strings.Contains(log, errSkippedOwnWAL.Error()) || !strings.Contains(log, "keeping the old data directory") {
-		t.Errorf("want a base backup:\n%s", log)
+			u.insert(next, "later")
+			must(t, n.WriteFile(autoConf, []byte(formatSetting("restore_command", "cp "+next.DataDir()+"/pg_wal/%f %p"))))
+			must(t, n.Start(soon(t)))
+			eventually(t, "the server follows", func() bool { return strings.Contains(tryQuery(n, listOrders), "later") })
+			r = u.newRejoin(n, next) // as an operator runs it
+			if got := mustValue(r.MayHaveSkippedOwnWAL(soon(t))); got != c.diverges {
+				t.Errorf("after the start: %v", got)
+			}
+			must(t, r.Run(soon(t)))
+			if log := u.log.String(); strings.Contains(log, errSkippedOwnWAL.Error()) != c.diverges || strings.Contains(log, "keeping the old data directory") != c.diverges {
+				t.Errorf("want a base backup only after skipped WAL:\n%s", log)
+			}
+		})
 	}
 }
