@@ -1,7 +1,7 @@
 package route
 
 import (
-	"hash/maphash"
+	"hash/crc32"
 	"sync"
 	"sync/atomic"
 
@@ -14,7 +14,7 @@ import (
 type classCache [classCacheSlots]struct {
 	// hash of the last statement that missed in this slot; a statement is cached only on its second
 	// miss in a row
-	last atomic.Uint64
+	last atomic.Uint32
 	text atomic.Pointer[cachedClass]
 }
 
@@ -39,7 +39,10 @@ type cachedClass struct {
 	fingerprint Fingerprint
 }
 
-var shapeSeed = maphash.MakeSeed()
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// hashShape has no seed, so that the same statements share a slot, and displace each other, in every process.
+func hashShape(shape []byte) uint32 { return crc32.Checksum(shape, castagnoli) }
 
 // shapeBuffers avoids zeroing a buffer on the stack for each statement.
 var shapeBuffers = sync.Pool{New: func() any { return new([maxCachedText]byte) }}
@@ -50,7 +53,7 @@ func (k *classCache) classify(sql []byte, c *Catalog) (Class, *cachedClass) {
 	buf := shapeBuffers.Get().(*[maxCachedText]byte)
 	defer shapeBuffers.Put(buf)
 	shape, first := lex.AppendWithoutLiterals(buf[:0], sql)
-	hash := maphash.Bytes(shapeSeed, shape)
+	hash := hashShape(shape)
 	slot := &k[hash%classCacheSlots]
 	if t := slot.text.Load(); t != nil && t.shape == string(shape) {
 		return t.class, t
@@ -89,7 +92,7 @@ func (c *Catalog) IdentifyRead(sql, room []byte) (*Class, Fingerprint) {
 		return nil, Unparsable
 	}
 	shape, _ := lex.AppendWithoutLiterals(room[:0], sql)
-	t := c.cache[maphash.Bytes(shapeSeed, shape)%classCacheSlots].text.Load()
+	t := c.cache[hashShape(shape)%classCacheSlots].text.Load()
 	if t == nil || !t.simpleRead || t.shape != string(shape) {
 		return nil, Unparsable
 	}
