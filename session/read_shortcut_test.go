@@ -108,6 +108,8 @@ func TestShortcutChangesNothing(t *testing.T) {
 		p := startProxy(t, c, func(s *settings) { useLongWait(s); s.pool.Size = 1 })
 		p.awaitFollowers(t, 1)
 		p.awaitCatalog(t)
+		p.awaitRelationMap(t, "postgres") // it discards the catalog
+		p.awaitCatalog(t)
 		return p
 	}
 	short, whole := start(), start()
