@@ -43,6 +43,7 @@
 //	leader_restored.go  a leader that has lost WAL, or has less than its followers
 //	leader_stalled.go  replacing a leader that answers but cannot commit
 //	leader_start.go  waiting for a stopped leader to start
+//	leader_window.go  keeping a failed leader during a maintenance window
 //	postpone.go     not beginning a failover that would not help, or that follows too many others
 //	choose.go       choosing the target of a failover
 //	candidate.go    ranking the candidates by health and priority

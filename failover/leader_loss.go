@@ -2,7 +2,6 @@ package failover
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,8 +18,8 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 	if !in.isLeaderUnreachable() && (own.Leader != leader || own.Silent < in.Timeout) {
 		return Step{}, false
 	}
-	if in.Maintenance && !in.hasRestartedAsFollower(in.nodeAt(leader)) && !in.hasAdoptableRival() {
-		return Step{Phase: Maintained, Node: leader, Why: leader + " is unreachable, but is not replaced during the maintenance window"}, true
+	if why := in.explainWindowHold(in.nodeAt(leader)); why != "" {
+		return Step{Phase: Maintained, Node: leader, Why: leader + why}, true
 	}
 	silent := in.countVotersUnableToReachLeader(leader)
 	if !in.isLeaderUnreachable() {
@@ -68,18 +67,6 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 	c := in.newLeaderChange(Failover, why)
 	c.Restored = restored
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", why), true
-}
-
-// hasRestartedAsFollower reports whether an agent's standby.signal has made the leader a follower
-// that still has all its WAL. It then needs a promotion even in a maintenance window. A server that
-// has less WAL, or may have, is being restored.
-func (in *Input) hasRestartedAsFollower(leader *Node) bool {
-	usesAgents := in.hasLeaderHadAgent(leader) || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent || n.AgentProblem != "" })
-	required := leader.Wrote
-	if required == 0 { // this proxy has started since the server last led
-		required = in.findRequiredWAL(leader)
-	}
-	return usesAgents && in.isNowFollower(leader) && !leader.HasTarget && required != 0 && leader.Replayed >= required
 }
 
 // beginAutomaticFailover returns the Step that stops all writes in order to replace the recorded

@@ -34,6 +34,7 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 }
 
 // mayStartAfterWindow reports whether a maintenance window has kept the leader's agent from starting it until a moment ago.
+// A follower that someone has promoted meanwhile is adopted instead, if it can be.
 func (in *Input) mayStartAfterWindow(leader *Node) bool {
-	return leader.Agent && !leader.isReachable() && in.windowSeen != 0 && in.Now.Since(in.windowSeen) < in.Timeout
+	return leader.Agent && !leader.isReachable() && in.windowSeen != 0 && in.Now.Since(in.windowSeen) < in.Timeout && !in.hasAdoptableRival()
 }

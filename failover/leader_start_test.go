@@ -1,8 +1,11 @@
 package failover
 
 import (
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 )
 
 // stopFollowersThenLeader leaves a commit that only the leader has, and a failover without a candidate.
@@ -16,7 +19,7 @@ func (w *world) stopFollowersThenLeader() {
 
 // runInWindow runs the world in a maintenance window, which then ends.
 func (w *world) runInWindow(d time.Duration) Step {
-	w.injectBug = func(in *Input) { in.Maintenance = true }
+	w.injectBug = func(in *Input) { in.Maintenance, in.windowSeen = true, in.Now }
 	s := w.runFor(d)
 	ended := w.now
 	w.injectBug = func(in *Input) { in.windowSeen = ended }
@@ -138,6 +141,58 @@ func TestWindowHoldsALeaderThatMayBeRestored(t *testing.T) {
 		leader.agent, w.servers[1].up, w.servers[2].up = true, c.followersUp, c.followersUp
 		if s := w.runInWindow(3 * w.settings.Timeout); (s.Phase == Maintained) != (c.restored || !c.followersUp) || s.Phase == Maintained && w.decree.Change != nil {
 			t.Errorf("%+v: %+v", c, s)
+		}
+	}
+}
+
+// The proxies have restarted, and a follower stays down for the whole window.
+func TestWindowNeedsOneFollowerIfTheAgentKnowsTheLeadersFiles(t *testing.T) {
+	for _, c := range []struct {
+		wouldResume, restored, followerUp bool
+		held                              string
+	}{
+		{true, false, true, ""},
+		{true, true, true, "no server is promoted"},
+		{true, false, false, "start them"},
+		{false, false, true, "start them"},
+	} {
+		w := newWorld(t, 3, 3)
+		leader := w.servers[0]
+		backup := leader.received
+		w.write(100)
+		w.advance(time.Second)
+		if w.cutPower(); c.restored {
+			leader.received, leader.replayed = backup, backup
+		}
+		leader.startAsFollower()
+		leader.agent, w.servers[1].up = true, c.followerUp
+		w.injectBug = func(in *Input) {
+			if in.Maintenance = true; c.wouldResume && in.Nodes[0].Follower {
+				in.Nodes[0].wouldResume = 1
+			}
+		}
+		s := w.runFor(5 * w.settings.Timeout)
+		if (s.Phase == Maintained) != (c.held != "") || !strings.Contains(s.Why, c.held) || c.held == "" && (s.Phase != Steady || w.decree.Timeline != 2) {
+			t.Errorf("%+v: %+v", c, s)
+		}
+	}
+}
+
+func TestPromotionByHandInAWindowIsAdoptedBeforeTheLeaderResumes(t *testing.T) {
+	for _, promoted := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.servers[0].agent, w.servers[0].up = true, false
+		w.runInWindow(2 * w.settings.Timeout)
+		if promoted {
+			w.promoteByHand(w.servers[1])
+		}
+		mayResume := false
+		w.injectBug = func(in *Input) {
+			in.Maintenance, in.windowSeen = true, in.Now
+			mayResume = in.buildAgentResponse(&in.Nodes[0], agentproto.Request{Resume: 1}, 0).Resume != 0 || mayResume
+		}
+		if s := w.runFor(2 * w.settings.Timeout); (w.decree.Leader == "n2:5432") != promoted || mayResume == promoted {
+			t.Errorf("promoted = %t: the leader is %q, and n1 may resume: %t: %s", promoted, w.decree.Leader, mayResume, s.Why)
 		}
 	}
 }

@@ -16,6 +16,8 @@ func (in *Input) adviseOnRejoin(n *Node, leader string) string {
 	switch {
 	case in.isManagedByPatroni():
 		return PatroniRejoinAdvice
+	case n.Agent && in.Mode == Promote && in.Maintenance:
+		return "its agent will rejoin it after the maintenance window; until then, " + RejoinCommand(n.Address, leader)
 	case n.Agent && in.Mode == Promote:
 		return "its agent will rejoin it; if that does not happen, check the agent's log"
 	}
@@ -29,6 +31,8 @@ func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
 		return "check its host and patronictl list; Patroni starts the server and makes it a follower"
 	case in.wasRival(n):
 		return "it has accepted writes beside the leader, so start it as a follower only after a rejoin; " + RejoinCommand(n.Address, leader)
+	case n.Agent && in.Mode == Promote && in.Maintenance:
+		return "its agent will start the server after the maintenance window"
 	case n.Agent && in.Mode == Promote:
 		return "its agent will start the server and rejoin it; if that does not happen, check the agent's log"
 	}
