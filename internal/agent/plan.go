@@ -46,6 +46,7 @@ type situation struct {
 	tampered    bool // another program has changed the stopped server's files
 	interrupted bool // an unfinished rejoin forbids starting the server
 	refused     bool // see rejoiner.WasRefused
+	skippedWAL  bool // see rejoiner.Rejoin.MayHaveSkippedOwnWAL
 
 	startChecked bool         // checkStart has passed in the previous situation
 	startFailed  bool         // the latest attempt to start or rejoin the server failed
@@ -66,6 +67,8 @@ const suspendedTimeouts = 3
 // crashLoopTimeouts is the time, in multiples of failover.timeout, within which a leader's third crash
 // leads to a failover.
 const crashLoopTimeouts = 20
+
+const skippedWALReason = "it crashed before its first checkpoint as the leader, has followed a later timeline, and may show wrong rows"
 
 // planRepair returns the next repair and the reason for it.
 func planRepair(s *situation) (action, string) {
@@ -89,6 +92,8 @@ func planRepair(s *situation) (action, string) {
 		return resumeLeader, "no other server has replaced it"
 	case forGuard != doNothing:
 		return forGuard, why
+	case s.skippedWAL && s.server.runsAsFollower() && !s.server.singleUser:
+		return stopFollower, skippedWALReason
 	case s.hasCurrentOrder(s.now) && (s.order.Maintenance || s.order.ShutDown), s.server.singleUser:
 		return doNothing, ""
 	case s.server.pid == 0:
@@ -185,8 +190,10 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
 	case !s.server.hasStandbySignal:
 		return needPerson, `the follower has no standby.signal; create that file, or after a failed promotion see "Limits" in docs/agent.md`
-	case hasLeader && s.hasGuard && !s.mustUndoStop():
+	case hasLeader && s.hasGuard && (s.skippedWAL || !s.mustUndoStop()):
 		return s.planForReplacedLeader()
+	case s.skippedWAL:
+		return needPerson, skippedWALReason + ": it is rejoined when there is a leader; to start it anyway, stop its agent"
 	case s.refused && hasLeader:
 		return rejoin, "the latest rejoin was refused or has failed"
 	case s.refused: // it could follow a newer timeline from the archive, and remove its own WAL
@@ -230,7 +237,7 @@ func (s *situation) planForFollower() (action, string) {
 	case s.hasCurrentOrder(s.now) && s.order.Restored && s.server.hasStandbySignal && !s.server.isRestoring:
 		return stopFollower, "it is a restored leader, whose WAL could replace a follower's"
 	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
-	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival:
+	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival && s.guard.NoCheckpointOn == 0:
 		return emptyGuard, "the server follows " + s.order.OtherLeader
 	case s.hasGuard && s.guard.Promoted && s.server.hasStandbySignal:
 		return stopFollower, "someone has promoted or restored the server, and its WAL could pass for the leader's"

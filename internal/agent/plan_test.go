@@ -196,6 +196,9 @@ func TestPlanKeepsInvariants(t *testing.T) {
 		s.order.Timeline = 1 + random.Uint32N(2)
 		s.server.singleUser = s.server.pid != 0 && !s.server.writable && unlikely()
 		s.hasGuard = s.hasGuard && (s.server.hasStandbySignal || unlikely())
+		if s.hasGuard && unlikely() {
+			s.guard.NoCheckpointOn, s.skippedWAL = 1, !s.server.writable && !s.busy && either()
+		}
 		s.trackGuard()
 		next, why := planRepair(s)
 		seen[next] = true
@@ -208,10 +211,12 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"only the node's directory is changed":   s.active && !s.verified && next != verify && next != doNothing,
 			"someone else's directory is left alone": usesData && (s.busy || s.server.isRestoring && !s.interrupted || s.tampered && s.server.pid == 0),
 			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
+			"wrong rows are not served": s.skippedWAL && (next == startServer || next == emptyGuard ||
+				next == doNothing && s.active && s.verified && s.server.runsAsFollower() && !s.server.singleUser),
 			"a refused server stays stopped":         next == startServer && s.refused,
 			"a replaced leader waits for an order":   next == startServer && !s.hasCurrentOrder(now) && s.order.Timeline > s.guard.Timeline,
 			"a restored leader stays stopped":        next == startServer && (s.order.Restored || s.guard.Restored && !s.hasCurrentOrder(now)),
-			"only a suspect follower is stopped":     next == stopFollower && (!s.order.Restored && !s.guard.Promoted || s.server.writable || !s.server.hasStandbySignal),
+			"only a suspect follower is stopped":     next == stopFollower && (!s.order.Restored && !s.guard.Promoted && !s.skippedWAL || s.server.writable || !s.server.hasStandbySignal),
 			"a stop for a backlog precedes a rejoin": next == stopForBacklog && (s.order.OtherLeader == "" || s.order.Maintenance || s.order.Following || s.server.writable),
 			"only a leader loses its guard":          next == removeGuard && s.active && !mayLead,
 			"a leader gets its guard back":           exposed && !mayLead && next != writeGuard && next != resumeLeader,

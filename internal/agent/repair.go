@@ -2,7 +2,6 @@ package agent
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,8 +37,8 @@ type repairer struct {
 
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
-	checkedStart bool // checkStart has passed since the situation was last updated
-	skippedWAL   bool // see rejoiner.Rejoin.MayHaveSkippedOwnWAL
+	checkedStart  bool   // checkStart has passed since the situation was last updated
+	skipCheckedOn uint32 // the server's newest timeline when situation.skippedWAL was determined
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -90,8 +89,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
 	}
 	s.toldToStop = s.isSuspended() && (hasPendingShutdownSignal(s.server.pid) || s.server.stopping && s.server.pid != s.shutDownPID)
-	r.skippedWAL = r.skippedWAL && s.hasGuard
-	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || r.skippedWAL || job.HasLeftovers())
+	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
 	if s.hasGuard && !s.server.writable {
 		s.backlog.marked = job.HasUnarchivedWAL()
 	} else {
@@ -103,6 +101,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.interrupted, _ = job.Interrupted(ctx) // starting the server checks this again
 		s.refused = rejoiner.WasRefused(r.Data)
 	}
+	r.updateSkippedWAL(ctx)
 	s.tampered = r.detectTampering()
 	s.trackGuard()
 	if s.server.ready && !s.isSuspended() {
@@ -203,7 +202,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.owesGuard = true // trackGuard does not take a stopped server with changed files for the leader
 		return removeStandbySignal(r.Data)
 	case emptyGuard:
-		return r.emptyGuard(ctx)
+		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))
 	case stopLeader:
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)
@@ -236,15 +235,6 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		return fmt.Errorf("%w; %s", err, startByHandAdvice)
 	}
 	return err
-}
-
-// emptyGuard makes a former leader that streams an ordinary follower, unless it turns out to need a rejoin.
-func (r *repairer) emptyGuard(ctx context.Context) (err error) {
-	job := r.newRejoin("")
-	if r.skippedWAL, err = job.MayHaveSkippedOwnWAL(ctx); err != nil || r.skippedWAL {
-		return cmp.Or(err, errServerChanged)
-	}
-	return errors.Join(job.RecordFinishedTimeline(r.situation.guard.Led), writeStandbySignal(r.Data, nil, false))
 }
 
 // recordResult reports a failure, and delays the next attempt of the action.

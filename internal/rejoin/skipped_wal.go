@@ -43,10 +43,18 @@ func (j *job) mayHaveSkippedOwnWAL(h history) bool {
 	own[i].end = noEnd
 	wal, closeWAL := j.openLocalWAL(own)
 	defer closeWAL()
-	// PostgreSQL removes the server's later segments when it follows the next timeline, and this one at a restartpoint.
-	if wal.loadPage(uint64(branch)/j.segmentSize*j.segmentSize) != nil {
-		return true
+	return !wal.isEmptyFrom(uint64(branch))
+}
+
+// isEmptyFrom reports whether the segment with the given position exists, and has no WAL from there on. The lack of a
+// whole record proves nothing: PostgreSQL removes the later segments when it follows the next timeline.
+func (w *walReader) isEmptyFrom(position uint64) bool {
+	if w.loadPage(position/w.segmentSize*w.segmentSize) != nil {
+		return false
 	}
-	_, err := wal.readRecord(branch)
-	return !errors.Is(err, errNoRecord)
+	err := w.loadPage(position)
+	if offset := position % w.pageSize; offset != 0 {
+		return err == nil && slices.Max(w.page[offset:]) == 0
+	}
+	return errors.Is(err, errNoRecord)
 }

@@ -13,10 +13,11 @@ import (
 // The second leader crashes before its first checkpoint, and follows the third from the archive.
 func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ diverges, atBoundary bool }{
-		"within a segment":        {diverges: true},
-		"at a segment's boundary": {diverges: true, atBoundary: true},
-		"nothing to skip":         {},
+	for name, c := range map[string]struct{ diverges, atBoundary, spans bool }{
+		"within a segment":                    {diverges: true},
+		"at a segment's boundary":             {diverges: true, atBoundary: true},
+		"in a record that spans two segments": {diverges: true, spans: true},
+		"nothing to skip":                     {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -38,6 +39,9 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			}
 			if u.awaitRows(next, n); c.diverges {
 				u.promote(next)
+				if c.spans {
+					query(t, n, "SELECT pg_logical_emit_message(false, '', repeat('x', setting::int)) FROM pg_settings WHERE name = 'wal_segment_size'")
+				}
 				u.insert(n, "lost")
 				must(t, n.Kill())
 			} else {
