@@ -146,15 +146,15 @@ func TestWindowHoldsALeaderThatMayBeRestored(t *testing.T) {
 }
 
 // The proxies have restarted, and a follower stays down for the whole window.
-func TestWindowNeedsOneFollowerIfTheAgentKnowsTheLeadersFiles(t *testing.T) {
+func TestWindowNeedsNoFollowerIfTheLeaderIsUntouched(t *testing.T) {
 	for _, c := range []struct {
-		wouldResume, restored, followerUp bool
-		held                              string
+		untouched, restored, followerUp bool
+		held                            string
 	}{
 		{true, false, true, ""},
 		{true, true, true, "no server is promoted"},
-		{true, false, false, "start them"},
-		{false, false, true, "start them"},
+		{true, false, false, ""},
+		{false, false, true, "start any"},
 	} {
 		w := newWorld(t, 3, 3)
 		leader := w.servers[0]
@@ -167,13 +167,30 @@ func TestWindowNeedsOneFollowerIfTheAgentKnowsTheLeadersFiles(t *testing.T) {
 		leader.startAsFollower()
 		leader.agent, w.servers[1].up = true, c.followerUp
 		w.injectBug = func(in *Input) {
-			if in.Maintenance = true; c.wouldResume && in.Nodes[0].Follower {
-				in.Nodes[0].wouldResume = 1
+			if in.Maintenance = true; in.Nodes[0].Follower {
+				in.Nodes[0].wouldResume, in.Nodes[0].untouched = 1, c.untouched
 			}
 		}
 		s := w.runFor(5 * w.settings.Timeout)
 		if (s.Phase == Maintained) != (c.held != "") || !strings.Contains(s.Why, c.held) || c.held == "" && (s.Phase != Steady || w.decree.Timeline != 2) {
 			t.Errorf("%+v: %+v", c, s)
+		}
+	}
+}
+
+func TestUntouchedLeaderNeedsNoReceiveLSN(t *testing.T) {
+	for name, change := range map[string]func(*Node){
+		"a delayed standby has restarted": func(n *Node) { n.Unread = true },
+		"the last record is partial":      func(n *Node) { n.Received = 8192 },
+	} {
+		for _, untouched := range []bool{false, true} {
+			in := newAgentInput()
+			leader := &in.Nodes[0]
+			leader.Agent, leader.Follower, leader.Wrote, leader.Replayed, leader.wouldResume, leader.untouched = true, true, 0, 5000, 2, untouched
+			in.Sights = nil
+			if change(&in.Nodes[1]); in.hasRestartedAsFollower(leader) != untouched {
+				t.Errorf("%s: want %t", name, untouched)
+			}
 		}
 	}
 }

@@ -15,7 +15,7 @@ func (in *Input) explainWindowHold(leader *Node) string {
 	case !in.isNowFollower(leader):
 		return " is unreachable, but is not replaced during the maintenance window"
 	case in.findWALOfUnrestoredLeader(leader) == 0:
-		return " is a follower, and only the other nodes can show that it was not restored: start them, or end the maintenance window"
+		return " is a follower, and may have been restored, because the WAL of some node is unknown: start any that is down, or end the maintenance window"
 	}
 	return " is a follower, but no server is promoted during the maintenance window"
 }
@@ -29,17 +29,20 @@ func (in *Input) hasRestartedAsFollower(leader *Node) bool {
 	return usesAgents && in.isNowFollower(leader) && !leader.HasTarget && required != 0 && leader.Replayed >= required
 }
 
-// findWALOfUnrestoredLeader returns how much WAL the leader has unless it was restored, or 0 if that is unknown.
+// findWALOfUnrestoredLeader returns how much WAL the leader has replayed unless it was restored, or 0 if that is unknown.
 func (in *Input) findWALOfUnrestoredLeader(leader *Node) lsn.LSN {
-	if leader.Wrote != 0 {
+	switch {
+	case leader.Wrote != 0: // otherwise this proxy has started since the server last led
 		return leader.Wrote
+	case !leader.untouched || leader.wouldResume != in.Decree.Timeline:
+		return in.findRequiredWAL(leader)
 	}
-	// This proxy has started since the server last led. If its agent finds the files of that leader, the followers
-	// that answer suffice: a node may stay down for the whole window.
-	if leader.wouldResume == in.Decree.Timeline {
-		answering := *in
-		answering.Nodes = slices.DeleteFunc(slices.Clone(in.Nodes), func(n Node) bool { return !n.isReachable() && n.Address != leader.Address })
-		return answering.findRequiredWAL(answering.nodeAt(leader.Address))
+	// A snapshot of a running host includes its agent. Received WAL may end in a partial record, which is never replayed.
+	end := leader.Replayed
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; n.isReachable() && in.inCluster(n) && !n.Dead && n.Follower && n.Timeline == in.Decree.Timeline {
+			end = max(end, n.Replayed)
+		}
 	}
-	return in.findRequiredWAL(leader)
+	return end
 }

@@ -136,6 +136,7 @@ type Node struct {
 	ForeignWAL  bool             // the agent reports that the archive has WAL that the leader did not write
 	ShutDownLSN lsn.LSN          // the start of the server's shutdown checkpoint, after such a shutdown
 	wouldResume uint32           // the timeline whose leader the agent would start the server as, or 0
+	untouched   bool             // see agentproto.Request.Untouched
 	Resumed     topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not
 
 	// Dead is set while an operator has declared the server dead. Such a server is never promoted,

@@ -45,3 +45,19 @@ func laterChange(last time.Time, st *syscall.Stat_t) time.Time {
 	}
 	return last
 }
+
+// findUntouchedPID returns the next value of untouchedPID. Only a start by the agent passes it on to another postmaster.
+func (s *situation) findUntouchedPID() int {
+	switch {
+	case s.server.writable && s.server.ready:
+		return s.server.pid
+	case s.tampered, s.busy, s.server.pid != 0 && s.server.pid != s.untouchedPID:
+		return 0
+	}
+	return s.untouchedPID
+}
+
+func (r *repairer) setUntouchedPID(pid int) {
+	r.situation.untouchedPID = pid
+	r.update(func(s *state) bool { s.untouchedPID = pid; return false })
+}

@@ -476,3 +476,28 @@ func TestFenceOfARecoveringLeaderIsConfirmedOnlyWithItsGuard(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheLeadersOwnPostmasterIsUntouched(t *testing.T) {
+	leads, stopped := situation{state: state{server: serverState{pid: 7, writable: true, ready: true}}}, situation{}
+	follows := func(pid int) situation { return situation{state: state{server: serverState{pid: pid, ready: true}}} }
+	for name, c := range map[string]struct {
+		steps []situation
+		want  int
+	}{
+		"a backend has crashed":    {[]situation{leads, follows(7)}, 7},
+		"it is stopped":            {[]situation{leads, stopped}, 7},
+		"it was not seen to lead":  {[]situation{follows(7)}, 0},
+		"its files have changed":   {[]situation{leads, {tampered: true}, stopped}, 0},
+		"a command works on it":    {[]situation{leads, {busy: true}, stopped}, 0},
+		"someone else has started": {[]situation{leads, stopped, follows(8), stopped}, 0},
+	} {
+		pid := 0
+		for _, s := range c.steps {
+			s.untouchedPID = pid
+			pid = s.findUntouchedPID()
+		}
+		if pid != c.want {
+			t.Errorf("%s: got %d, want %d", name, pid, c.want)
+		}
+	}
+}

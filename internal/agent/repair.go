@@ -104,6 +104,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	r.updateSkippedWAL(ctx)
 	s.tampered = r.detectTampering()
 	s.trackGuard()
+	r.setUntouchedPID(s.findUntouchedPID())
 	if s.server.ready && !s.isSuspended() {
 		s.startFailed, s.cannotRejoin, s.stoppedByUs = false, false, false
 		s.resumeFailed = s.resumeFailed && !s.server.writable
@@ -219,6 +220,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
 	s.repairedAt = time.Now()
+	if next == startServer && err == nil && s.untouchedPID != 0 {
+		r.setUntouchedPID(readServerState(r.Data).pid)
+	} else {
+		r.setUntouchedPID(0)
+	}
 	r.processes = !errors.Is(err, errServerChanged) // otherwise detectTampering must see that change
 	if now, _ := r.snapshot(); now.serverChanged.After(s.serverChanged) {
 		s.stoppedByUs = false // it has run since, and an operator may have stopped it

@@ -50,9 +50,10 @@ type state struct {
 	unprovenAt   time.Time // when something last answered a request without that proof
 	unreadableAt time.Time // when a read of the lease on the server last failed, or had a role that gets none
 
-	resume      uint32 // see agentproto.Request.Resume
-	stuckOnLock bool   // see agentproto.Request.StuckOnLock
-	wasRival    bool
+	resume       uint32 // see agentproto.Request.Resume
+	stuckOnLock  bool   // see agentproto.Request.StuckOnLock
+	wasRival     bool
+	untouchedPID int // the postmaster for which agentproto.Request.Untouched holds, or 0
 
 	archiving      agentproto.Archiving // see agentproto.Request
 	archivedBefore uint32
@@ -200,6 +201,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
 	} else {
 		r.InRecovery = s.verified && s.server.ready
+		r.Untouched = r.InRecovery && s.server.pid == s.untouchedPID
 	}
 	if s.verified && s.order.Fence != "" && (s.isSuspended() && !s.server.becomesLeader || !s.server.writable && s.server.hasStandbySignal) {
 		r.FencedEpoch = s.order.Epoch

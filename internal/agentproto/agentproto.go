@@ -64,6 +64,8 @@ type Request struct {
 	InRecovery bool `json:"in_recovery,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
 	Resume uint32 `json:"resume,omitempty"`
+	// Untouched is set if the agent has seen the server lead, and nobody else has changed its files or started it since.
+	Untouched bool `json:"untouched,omitempty"`
 	// StuckOnLock is set if a client waits for a lock that the server has replayed, and no WAL arrives that could release it.
 	StuckOnLock bool `json:"stuck_on_lock,omitempty"`
 }
