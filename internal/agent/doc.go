@@ -30,7 +30,8 @@
 //	proof.go    renewing the lease without a coordinator
 //	plan.go     choosing the next repair; plan_guard.go decides when a leader has its guard
 //	repair.go   carrying out repairs
-//	start.go    checking that a start as a follower discards no commit, and skips no WAL
+//	start.go    checking that a start as a follower discards no commit
+//	skipped_wal.go  noticing that a former leader has followed without its own WAL
 //	exit.go     leaving the server safe when the agent exits
 //	resume.go   making a restarted or crashed leader the leader again
 //	guard.go    the start guard

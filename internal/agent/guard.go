@@ -80,7 +80,7 @@ func (s *state) buildGuard(was guard) guard {
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
 	g.Restored = s.order.Restored || was.Restored && !s.order.Coordinator
-	if s.server.lacksCheckpoint {
+	if s.server.checkpointTimeline < g.Timeline {
 		g.NoCheckpointOn = g.Timeline
 	}
 	if s.order.ShutDown || was.ShutDownPID == s.server.pid {

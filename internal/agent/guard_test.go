@@ -68,3 +68,21 @@ func TestGuardRecordsMissingCheckpoint(t *testing.T) {
 		t.Errorf("%+v before the checkpoint, and %+v after it", before, after)
 	}
 }
+
+func TestClearPromotionRecord(t *testing.T) {
+	for _, asLink := range []bool{false, true} {
+		a := &agent{Options: Options{Data: t.TempDir(), Node: "n1"}}
+		must(t, a.writeGuard(&state{timeout: 1, linkGuard: asLink, server: serverState{timeline: 2, checkpointTimeline: 1}}))
+		want, _ := readGuard(a.Data, a.Node)
+		must(t, clearPromotionRecord(a.Data, want))
+		had := want.NoCheckpointOn
+		want.NoCheckpointOn = 0
+		if got, ok := readGuard(a.Data, a.Node); had != 2 || !ok || !got.isSame(want) {
+			t.Errorf("the record was %d, and the guard is now %+v", had, got)
+		}
+		must(t, os.Remove(filepath.Join(a.Data, guardFile)))
+		if err := clearPromotionRecord(a.Data, want); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("after a promotion: %v", err)
+		}
+	}
+}

@@ -17,6 +17,7 @@ const (
 	writeGuard     action = "update standby.signal"
 	removeGuard    action = "remove standby.signal"
 	emptyGuard     action = "clear standby.signal" // the server has become an ordinary follower
+	clearRecord    action = "record that the server has skipped no WAL"
 	removeSignal   action = "remove a signal file"
 	stopLeader     action = "stop the server"
 	stopFollower   action = "stop the follower"
@@ -41,12 +42,13 @@ type situation struct {
 	owesGuard       bool // the server was seen as a leader without its guard, and nobody has replaced its directory since
 	guardedInWindow bool // the stopped leader got its guard during a maintenance window, which may still be open, and has not been replaced
 
-	busy        bool // an operator's lsnproxy command is working on the data directory
-	toldToStop  bool // someone, such as a fence hook, waits for the suspended server to shut down
-	tampered    bool // another program has changed the stopped server's files
-	interrupted bool // an unfinished rejoin forbids starting the server
-	refused     bool // see rejoiner.WasRefused
-	skippedWAL  bool // see rejoiner.Rejoin.MayHaveSkippedOwnWAL
+	busy          bool // an operator's lsnproxy command is working on the data directory
+	toldToStop    bool // someone, such as a fence hook, waits for the suspended server to shut down
+	tampered      bool // another program has changed the stopped server's files
+	interrupted   bool // an unfinished rejoin forbids starting the server
+	refused       bool // see rejoiner.WasRefused
+	skippedWAL    bool // see rejoiner.MayHaveSkipped
+	cannotSkipWAL bool // see rejoiner.CannotSkip
 
 	startChecked bool         // checkStart has passed in the previous situation
 	startFailed  bool         // the latest attempt to start or rejoin the server failed
@@ -67,8 +69,6 @@ const suspendedTimeouts = 3
 // crashLoopTimeouts is the time, in multiples of failover.timeout, within which a leader's third crash
 // leads to a failover.
 const crashLoopTimeouts = 20
-
-const skippedWALReason = "it crashed before its first checkpoint as the leader, has followed a later timeline, and may show wrong rows"
 
 // planRepair returns the next repair and the reason for it.
 func planRepair(s *situation) (action, string) {
@@ -94,6 +94,10 @@ func planRepair(s *situation) (action, string) {
 		return forGuard, why
 	case s.skippedWAL && s.server.runsAsFollower() && !s.server.singleUser:
 		return stopFollower, skippedWALReason
+	case s.skippedWAL && s.server.pid == 0 && s.hasCurrentOrder(s.now) && s.order.Maintenance:
+		return needPerson, skippedWALReason + ": run lsnproxy rejoin on this host, or end the maintenance window"
+	case s.cannotSkipWAL && s.server.runsAsFollower():
+		return clearRecord, ""
 	case s.hasCurrentOrder(s.now) && (s.order.Maintenance || s.order.ShutDown), s.server.singleUser:
 		return doNothing, ""
 	case s.server.pid == 0:

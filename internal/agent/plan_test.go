@@ -39,6 +39,7 @@ func TestPlanRepair(t *testing.T) {
 		s.shutDownPID, s.order.Timeline = s.server.pid, 1
 	}
 	tampered := func(s *situation) { s.tampered = true }
+	skipped := func(s *situation) { s.skippedWAL = true }
 	owed := func(s *situation) { s.owesGuard = true }
 	singleUser := func(s *situation) { s.server = serverState{pid: 7, singleUser: true, system: 1, timeline: 1} }
 	guardedInWindow := func(s *situation) { s.guardedInWindow, s.order.Maintenance, s.order.Timeline = true, true, 1 }
@@ -152,6 +153,11 @@ func TestPlanRepair(t *testing.T) {
 		{"an interrupted rejoin without a leader", changes{stopped, func(s *situation) { s.interrupted = true }}, doNothing},
 		{"an interrupted rejoin", changes{stopped, replaced, func(s *situation) { s.interrupted = true }}, rejoin},
 		{"a restore from a backup", changes{stopped, unguarded, replaced, func(s *situation) { s.server.isRestoring = true }}, needPerson},
+		{"skipped WAL in a window", changes{running, replaced, maintenance, skipped}, stopFollower},
+		{"skipped WAL, stopped in a window", changes{stopped, replaced, maintenance, skipped}, needPerson},
+		{"skipped WAL without a leader", changes{stopped, skipped}, needPerson},
+		{"skipped WAL with a leader", changes{stopped, replaced, skipped}, rejoin},
+		{"no skipped WAL in a window", changes{running, replaced, maintenance, func(s *situation) { s.cannotSkipWAL = true }}, clearRecord},
 		{"an empty data directory", changes{replaced, unguarded, func(s *situation) { s.server = serverState{} }}, needPerson},
 	} {
 		s := &situation{now: now, hasGuard: true, guard: guard{Timeline: 1, Led: 1, Timeout: 3 * time.Second}, state: state{
@@ -162,6 +168,7 @@ func TestPlanRepair(t *testing.T) {
 		for _, change := range c.changes {
 			change(s)
 		}
+		s.server.checkpointTimeline = s.server.timeline
 		s.trackGuard()
 		if got, why := planRepair(s); got != c.want {
 			t.Errorf("%s: %q (%s), want %q", c.name, got, why, c.want)

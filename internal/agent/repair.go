@@ -37,8 +37,8 @@ type repairer struct {
 
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
-	checkedStart  bool   // checkStart has passed since the situation was last updated
-	skipCheckedOn uint32 // the server's newest timeline when situation.skippedWAL was determined
+	checkedStart  bool // checkStart has passed since the situation was last updated
+	skipConfirmed bool // situation.skippedWAL is set, and not only because of an error
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -202,6 +202,8 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case removeGuard:
 		s.owesGuard = true // trackGuard does not take a stopped server with changed files for the leader
 		return removeStandbySignal(r.Data)
+	case clearRecord:
+		return clearPromotionRecord(r.Data, s.guard)
 	case emptyGuard:
 		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))
 	case stopLeader:

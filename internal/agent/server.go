@@ -38,8 +38,8 @@ type serverState struct {
 	stopping bool   // it is shutting down
 	clean    bool   // the server was shut down cleanly
 	timeline uint32 // the newest timeline that has WAL; set unless the server runs in recovery
-	// lacksCheckpoint is set if the latest checkpoint is on an earlier timeline than that.
-	lacksCheckpoint bool
+	// checkpointTimeline is the timeline of the latest checkpoint; 0 if the control file is unreadable.
+	checkpointTimeline uint32
 	// becomesLeader is set while a writable server starts, recovers or ends its promotion. It cannot be guarded without a
 	// stop: it may not have looked for standby.signal yet, and with that file it would pass for a follower.
 	becomesLeader bool
@@ -92,6 +92,7 @@ func readServerState(data string) (s serverState) {
 
 	control := readControlFile(data)
 	s.system, s.clean = control.system, control.state == controlShutDown || control.state == controlShutDownInRecovery
+	s.checkpointTimeline = control.checkpointTimeline
 	s.wasFollower = s.pid == 0 && (control.state == controlShutDownInRecovery || control.state == controlInArchiveRecovery)
 	if control.state == controlShutDown && (s.pid == 0 || s.stopping) && control == readControlFile(data) { // a read can overlap with the write
 		s.shutDownLSN = control.checkpoint
@@ -107,7 +108,6 @@ func readServerState(data string) (s serverState) {
 	}
 	if s.writable || s.pid == 0 || s.stopping || s.singleUser {
 		s.timeline = findNewestTimeline(data)
-		s.lacksCheckpoint = control.checkpointTimeline < s.timeline
 	}
 	return s
 }

@@ -41,18 +41,3 @@ func (s *state) findMissedBranch() (branch lsn.LSN) {
 	}
 	return branch
 }
-
-// updateSkippedWAL looks once for each new timeline of a former leader without a checkpoint, because that runs a program.
-func (r *repairer) updateSkippedWAL(ctx context.Context) {
-	s := &r.situation
-	if s.guard.NoCheckpointOn == 0 || s.server.writable || s.busy {
-		s.skippedWAL, r.skipCheckedOn = false, 0
-	} else if newest := findNewestTimeline(r.Data); newest > max(s.guard.NoCheckpointOn, r.skipCheckedOn) {
-		skipped, err := r.newRejoin("").MayHaveSkippedOwnWAL(ctx)
-		if err == nil {
-			s.skippedWAL, r.skipCheckedOn = skipped, newest
-		} else if s.server.pid == 0 { // an error prevents a start, but is no reason for a stop
-			s.skippedWAL = true
-		}
-	}
-}

@@ -88,7 +88,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	if overwritten {
 		return d, j.refuseMixedWAL(fmt.Errorf("the WAL that the server has replayed up to %v has been overwritten", d.control.minRecovery))
 	}
-	if j.mayHaveSkippedOwnWAL(d.history) {
+	if j.judgeSkippedWAL(d) == MayHaveSkipped {
 		return d, cannotRewind(errSkippedOwnWAL)
 	}
 	if d.last.end >= d.branch {

@@ -23,27 +23,45 @@ type PromotionRecord struct {
 	NoCheckpointOn uint32 `json:"no_checkpoint_on,omitempty"`
 }
 
-// MayHaveSkippedOwnWAL reports whether a former leader without a checkpoint has followed a later timeline, which may
-// branch off before the end of its own WAL. The server may be running.
-func (r *Rejoin) MayHaveSkippedOwnWAL(ctx context.Context) (bool, error) {
+// SkipVerdict says whether a former leader without a checkpoint has skipped its own WAL.
+type SkipVerdict int
+
+// The verdicts of CheckSkippedWAL.
+const (
+	MayHaveSkipped SkipVerdict = iota // it has followed a later timeline, which may branch off before the end of its WAL
+	HasNotFollowed                    // it is still on its own timeline, or has no PromotionRecord
+	CannotSkip                        // it has a checkpoint after all, or the later timeline has all its WAL
+)
+
+// CheckSkippedWAL changes nothing. The server may be running.
+func (r *Rejoin) CheckSkippedWAL(ctx context.Context) (SkipVerdict, error) {
 	r.setDefaults()
 	j, d, err := r.readTimelines(ctx)
-	return err == nil && j.mayHaveSkippedOwnWAL(d.history), err
+	if err != nil {
+		return MayHaveSkipped, err
+	}
+	return j.judgeSkippedWAL(d), nil
 }
 
-func (j *job) mayHaveSkippedOwnWAL(h history) bool {
+func (j *job) judgeSkippedWAL(d divergence) SkipVerdict {
 	var promotion PromotionRecord
 	text, _ := os.ReadFile(j.path("standby.signal")) // only an agent's file has the record
 	_ = json.Unmarshal(text, &promotion)
-	i := slices.IndexFunc(h, func(s timelineSpan) bool { return s.id == promotion.NoCheckpointOn })
-	if i < 0 || h[i].id == h.current() {
-		return false
+	i := slices.IndexFunc(d.history, func(s timelineSpan) bool { return s.id == promotion.NoCheckpointOn })
+	switch {
+	case d.control.checkpointTimeline == promotion.NoCheckpointOn: // the agent did not see it, as in a shutdown
+		return CannotSkip
+	case i < 0 || i == len(d.history)-1:
+		return HasNotFollowed
 	}
-	own, branch := slices.Clone(h[:i+1]), h[i].end
+	own := slices.Clone(d.history[:i+1])
 	own[i].end = noEnd
 	wal, closeWAL := j.openLocalWAL(own)
 	defer closeWAL()
-	return !wal.isEmptyFrom(uint64(branch))
+	if wal.isEmptyFrom(uint64(d.history[i].end)) {
+		return CannotSkip
+	}
+	return MayHaveSkipped
 }
 
 // isEmptyFrom reports whether the segment with the given position exists, and has no WAL from there on. The lack of a

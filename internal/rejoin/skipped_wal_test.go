@@ -56,7 +56,7 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			if err := r.CheckStart(soon(t), 2, branch); errors.Is(err, errMaySkipOwnWAL) != c.diverges {
 				t.Errorf("before the start: %v", err)
 			}
-			if mustValue(r.MayHaveSkippedOwnWAL(soon(t))) {
+			if mustValue(r.CheckSkippedWAL(soon(t))) != HasNotFollowed {
 				t.Error("the server has skipped its WAL before its start")
 			}
 
@@ -65,7 +65,7 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			must(t, n.Start(soon(t)))
 			eventually(t, "the server follows", func() bool { return strings.Contains(tryQuery(n, listOrders), "later") })
 			r = u.newRejoin(n, next) // as an operator runs it
-			if got := mustValue(r.MayHaveSkippedOwnWAL(soon(t))); got != c.diverges {
+			if got := mustValue(r.CheckSkippedWAL(soon(t))); got != map[bool]SkipVerdict{false: CannotSkip, true: MayHaveSkipped}[c.diverges] {
 				t.Errorf("after the start: %v", got)
 			}
 			must(t, r.Run(soon(t)))
@@ -73,5 +73,18 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 				t.Errorf("want a base backup only after skipped WAL:\n%s", log)
 			}
 		})
+	}
+}
+
+// The agent is stopped before the server, so its record is outdated.
+func TestShutdownCheckpointRulesOutSkippedWAL(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	first, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.promote(n)
+	must(t, n.WriteFile("standby.signal", mustValue(json.Marshal(PromotionRecord{NoCheckpointOn: 2}))))
+	must(t, n.Stop(pgcluster.Fast))
+	if got := mustValue(u.newRejoin(n, first).CheckSkippedWAL(soon(t))); got != CannotSkip {
+		t.Errorf("got %v", got)
 	}
 }
