@@ -70,6 +70,7 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 		}
 		if n.Address == rival.Address || isOnTimelineOf(n, rival) {
 			n.Follower, n.Unread, n.Timeline, n.History, n.Received, n.Wrote = true, false, c.Timeline, lsn.History{}, branch, 0
+			n.WasRival = false
 		}
 	}
 	wasTarget := branch == c.Covered // this failover promoted it, before it was declared dead and revived

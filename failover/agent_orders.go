@@ -46,7 +46,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline))
 		}
 	case in.isServerAt(n, d.Leader):
-		if request.Resume == d.Timeline && response.Fence == "" && !in.hasAdoptableRival() {
+		if request.Resume == d.Timeline && response.Fence == "" && !in.hasUnfencedPromotedRival() {
 			response.Resume = in.findRequiredWAL(n)
 		}
 	default:

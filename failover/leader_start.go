@@ -1,6 +1,10 @@
 package failover
 
-import "github.com/lsnproxy/lsnproxy/topology"
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
 
 // oldLeaderStartTimeouts is how many times Timeout a failover waits for an agent to start the former leader.
 const oldLeaderStartTimeouts = 10
@@ -34,7 +38,13 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 }
 
 // mayStartAfterWindow reports whether a maintenance window has kept the leader's agent from starting it until a moment ago.
-// A follower that someone has promoted meanwhile is adopted instead, if it can be.
 func (in *Input) mayStartAfterWindow(leader *Node) bool {
-	return leader.Agent && !leader.isReachable() && in.windowSeen != 0 && in.Now.Since(in.windowSeen) < in.Timeout && !in.hasAdoptableRival()
+	justEnded := !in.Maintenance && in.windowSeen != 0 && in.Now.Since(in.windowSeen) < in.Timeout
+	return justEnded && leader.Agent && !leader.isReachable() && !in.hasUnfencedPromotedRival()
+}
+
+// hasUnfencedPromotedRival reports whether a server accepts writes on a later timeline. Only a healthy leader gets it
+// fenced, so a stopped one must not resume: a failover adopts that server, or leaves the choice to an operator.
+func (in *Input) hasUnfencedPromotedRival() bool {
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.isRival(&n) && n.Timeline > in.Decree.Timeline && !n.Fenced })
 }

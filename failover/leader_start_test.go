@@ -213,3 +213,19 @@ func TestPromotionByHandInAWindowIsAdoptedBeforeTheLeaderResumes(t *testing.T) {
 		}
 	}
 }
+
+// The promoted server has restarted, so it may be a copy.
+func TestLeaderDoesNotResumeBesideAServerThatAcceptsWrites(t *testing.T) {
+	for _, fenced := range []bool{false, true} {
+		in := newAgentInput()
+		leader, rival := &in.Nodes[0], &in.Nodes[1]
+		leader.Agent, leader.Failed, leader.Wrote, in.windowSeen = true, "refused", 1000, in.Now
+		rival.Follower, rival.Timeline, rival.Fenced = false, 3, fenced
+		if in.hasAdoptableRival() {
+			t.Fatal("the rival can be adopted")
+		}
+		if resume := in.buildAgentResponse(leader, agentproto.Request{Resume: 2}, 0).Resume; (resume != 0) != fenced || in.mayStartAfterWindow(leader) != fenced {
+			t.Errorf("fenced = %t: it may resume with %v", fenced, resume)
+		}
+	}
+}

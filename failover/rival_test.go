@@ -71,6 +71,22 @@ func TestRival(t *testing.T) {
 	}
 }
 
+// Its agent reports the promoted server as a rival, which says nothing about the WAL that it had before.
+func TestOnlyCopyOfSynchronousCommitsIsAdopted(t *testing.T) {
+	for _, agent := range []bool{false, true} {
+		w := newWorldWithStaleFollower(t)
+		w.settings.Sync = true
+		w.storeSync(new(w.buildInput()))
+		w.servers[0].up = false
+		w.promoteByHand(w.servers[1])
+		w.injectBug = func(in *Input) { in.Nodes[1].Agent, in.Nodes[1].WasRival = agent, agent }
+		w.advance(time.Second)
+		if last := w.runUntilStable(); w.decree.Leader != "n2:5432" {
+			t.Errorf("agent = %t: %+v", agent, last)
+		}
+	}
+}
+
 func TestAdoptCommand(t *testing.T) {
 	w := newWorldWithStaleFollower(t)
 	w.promoteByHand(w.servers[2])
