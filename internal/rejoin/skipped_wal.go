@@ -14,7 +14,7 @@ import (
 
 var (
 	errMaySkipOwnWAL = errors.New("it crashed before its first checkpoint as the leader, and would show wrong rows unless it is rejoined first")
-	errSkippedOwnWAL = errors.New("the server has followed a later timeline, and may not have undone its own last changes")
+	errSkippedOwnWAL = errors.New("the server has started without a checkpoint of its own timeline, and may not have undone its last changes")
 )
 
 // PromotionRecord is the part of an agent's standby.signal that a rejoin reads.
@@ -28,7 +28,7 @@ type SkipVerdict int
 
 // The verdicts of CheckSkippedWAL.
 const (
-	MayHaveSkipped SkipVerdict = iota // it has followed a later timeline, which may branch off before the end of its WAL
+	MayHaveSkipped SkipVerdict = iota // its tables may hold changes that its WAL does not show
 	HasNotFollowed                    // it is still on its own timeline, or has no PromotionRecord
 	CannotSkip                        // it has a checkpoint after all, or the later timeline has all its WAL
 )
@@ -39,6 +39,11 @@ func (r *Rejoin) CheckSkippedWAL(ctx context.Context) (SkipVerdict, error) {
 	j, d, err := r.readTimelines(ctx)
 	if err != nil {
 		return MayHaveSkipped, err
+	}
+	j.hasArchive = true
+	if j.judgeSkippedWAL(d) == MayHaveSkipped && j.findConfig(ctx) == nil { // otherwise the setting does not matter, or is unknown
+		command, err := j.readSetting(ctx, "restore_command")
+		j.hasArchive = command != "" || err != nil
 	}
 	return j.judgeSkippedWAL(d), nil
 }
@@ -51,17 +56,29 @@ func (j *job) judgeSkippedWAL(d divergence) SkipVerdict {
 	switch {
 	case d.control.checkpointTimeline == promotion.NoCheckpointOn: // the agent did not see it, as in a shutdown
 		return CannotSkip
-	case i < 0 || i == len(d.history)-1:
+	case i < 0:
+		return HasNotFollowed
+	case i == len(d.history)-1:
+		if d.last.end != 0 && d.last.end <= d.branch && j.mayBeShorterCopy(d.history, uint64(d.last.end)) { // only a rejoin knows both
+			return MayHaveSkipped
+		}
 		return HasNotFollowed
 	}
 	own := slices.Clone(d.history[:i+1])
 	own[i].end = noEnd
 	wal, closeWAL := j.openLocalWAL(own)
 	defer closeWAL()
-	if wal.isEmptyFrom(uint64(d.history[i].end)) {
+	branch := uint64(d.history[i].end)
+	if !j.mayBeShorterCopy(own, branch) && wal.isEmptyFrom(branch) {
 		return CannotSkip
 	}
 	return MayHaveSkipped
+}
+
+// mayBeShorterCopy reports whether restore_command may have replaced the segment with the given position by a follower's copy,
+// which ends at the branch point. PostgreSQL gives a restored segment an archive status, which an unfinished one lacks.
+func (j *job) mayBeShorterCopy(h history, position uint64) bool {
+	return j.hasArchive && !j.isUnmarked(h.segmentName(position/j.segmentSize, j.segmentSize))
 }
 
 // isEmptyFrom reports whether the segment with the given position exists, and has no WAL from there on. The lack of a

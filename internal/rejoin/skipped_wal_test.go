@@ -13,10 +13,12 @@ import (
 // The second leader crashes before its first checkpoint, and follows the third from the archive.
 func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ diverges, atBoundary, spans bool }{
+	for name, c := range map[string]struct{ diverges, atBoundary, spans, replaced, stays bool }{
 		"within a segment":                    {diverges: true},
 		"at a segment's boundary":             {diverges: true, atBoundary: true},
 		"in a record that spans two segments": {diverges: true, spans: true},
+		"the archive replaces the segment":    {diverges: true, replaced: true},
+		"it is stopped before it follows":     {diverges: true, replaced: true, stays: true},
 		"nothing to skip":                     {},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -61,11 +63,27 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			}
 
 			u.insert(next, "later")
-			must(t, n.WriteFile(autoConf, []byte(formatSetting("restore_command", "cp "+next.DataDir()+"/pg_wal/%f %p"))))
+			restore := "cp " + next.DataDir() + "/pg_wal/%f %p"
+			if c.replaced { // the archive has no segment of the next timeline yet
+				restore = "case %f in 000000030*) exit 1; esac; " + restore
+			}
+			settings, want := formatSetting("restore_command", restore), MayHaveSkipped
+			if !c.diverges {
+				want = CannotSkip
+			}
+			if c.stays {
+				want = HasNotFollowed
+			} else {
+				settings += formatSetting("primary_conninfo", next.URL("postgres"))
+			}
+			must(t, n.WriteFile(autoConf, []byte(settings)))
 			must(t, n.Start(soon(t)))
-			eventually(t, "the server follows", func() bool { return strings.Contains(tryQuery(n, listOrders), "later") })
+			eventually(t, "the server replays", func() bool {
+				rows := tryQuery(n, listOrders)
+				return strings.Contains(rows, "later") || c.stays && strings.Contains(rows, "also shared")
+			})
 			r = u.newRejoin(n, next) // as an operator runs it
-			if got := mustValue(r.CheckSkippedWAL(soon(t))); got != map[bool]SkipVerdict{false: CannotSkip, true: MayHaveSkipped}[c.diverges] {
+			if got := mustValue(r.CheckSkippedWAL(soon(t))); got != want {
 				t.Errorf("after the start: %v", got)
 			}
 			must(t, r.Run(soon(t)))
