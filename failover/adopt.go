@@ -45,6 +45,8 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 	switch {
 	case rival.Priority == NeverPromote:
 		return "it has the priority never"
+	case in.isUnchecked(rival):
+		return "it " + uncheckedProblem
 	case !rival.History.Known():
 		return "its timeline history cannot be read, which needs the attribute REPLICATION"
 	case !known:

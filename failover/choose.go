@@ -204,10 +204,11 @@ func (in *Input) endsBeforeTimeline(n *Node) bool {
 	return slices.ContainsFunc(old.History.Ancestors, func(s lsn.Switch) bool { return n.Received < s.End })
 }
 
-// isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
+// isPromotable reports whether n may be promoted. It must have usable WAL, must not be unchecked or have refused
 // promotion, and must not be excluded by its priority, a recovery target or the Patroni tag nofailover.
 func (in *Input) isPromotable(n *Node) bool {
-	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
+	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && !in.isUnchecked(n) &&
+		n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
 }
 
 // explainUnpromotableNodes lists the nodes, each with the reason that it cannot be promoted.
@@ -237,6 +238,8 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "has the Patroni tag nofailover"
 	case n.Refused[PromoteNode] != "":
 		return n.Refused[PromoteNode]
+	case in.isUnchecked(n):
+		return uncheckedProblem
 	case !in.hasReadItsWAL(n):
 		return "has not read all of its own log yet"
 	case in.endsBeforeTimeline(n):

@@ -224,10 +224,12 @@ func (n *Node) adviseOnFailedHealthCheck() string {
 	return n.Address + ": " + servers.AdviceForHealthCheckError(n.Failed)
 }
 
-// appendAdviceToStartFollowers appends the advice to start each unreachable follower.
+// appendAdviceToStartFollowers appends the advice to start each unreachable follower, and the agent of each unchecked one.
 func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 	for i := range in.Nodes {
 		switch n := &in.Nodes[i]; {
+		case in.awaitsAgentsCheck(n):
+			advice = append(advice, adviseOnUncheckedServer(n))
 		case n.Address == in.Decree.Change.Old || n.isReachable() || n.Dead:
 		case in.wasRival(n):
 			advice = append(advice, n.Address+" has accepted writes and must not start as a follower; to rejoin it or make it the leader, "+seePromotionRecipe)
@@ -324,6 +326,8 @@ func (in *Input) findWarnings() (all []Concern) {
 				n.Address, fmt.Sprintf("follows timeline %d, but the leader is on timeline %d", n.Timeline, in.Decree.Timeline),
 				fmt.Sprintf("remove %08X.history from the WAL archive if it is there; then: %s", n.Timeline, in.adviseOnRejoin(n, leader.Address)),
 			})
+		case in.awaitsAgentsCheck(n):
+			all = append(all, Concern{n.Address, uncheckedProblem, adviseOnUncheckedServer(n)})
 		case led:
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), in.adviseOnRejoin(n, leader.Address)})
 		case in.needsRejoin(n):

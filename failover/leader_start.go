@@ -46,5 +46,5 @@ func (in *Input) mayStartAfterWindow(leader *Node) bool {
 // hasUnfencedPromotedRival reports whether a server accepts writes on a later timeline. Only a healthy leader gets it
 // fenced, so a stopped one must not resume: a failover adopts that server, or leaves the choice to an operator.
 func (in *Input) hasUnfencedPromotedRival() bool {
-	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.isRival(&n) && n.Timeline > in.Decree.Timeline && !n.Fenced })
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.isPromotedRival(&n) && !n.Fenced })
 }

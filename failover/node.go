@@ -139,6 +139,9 @@ type Node struct {
 	untouched   bool             // see agentproto.Request.Untouched
 	Resumed     topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not
 
+	noCheckpointOn     *uint32 // see agentproto.Request.NoCheckpointOn; nil without a recent report
+	checkpointTimeline uint32  // the timeline of the latest checkpoint or restartpoint
+
 	// Dead is set while an operator has declared the server dead. Such a server is never promoted,
 	// adopted as the leader or waited for.
 	Dead bool

@@ -367,8 +367,8 @@ var (
  pg_is_in_recovery() AND ` + restoreCondition + `, ` + formatLimitsExpression() + `
  FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true`
 
-	positionQuery = `SELECT follower, system_identifier,
- (CASE WHEN follower THEN (pg_control_checkpoint()).timeline_id
+	positionQuery = `SELECT follower, system_identifier, timeline_id::bigint,
+ (CASE WHEN follower THEN timeline_id
   ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int END)::bigint,
  COALESCE(CASE WHEN follower THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0', 0)::bigint,
  COALESCE(CASE WHEN follower THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END - '0/0', 0)::bigint,
@@ -380,7 +380,7 @@ var (
  COALESCE((SELECT last_archived_wal FROM pg_stat_archiver), ''),
  COALESCE((SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > GREATEST(last_archived_time, pg_postmaster_start_time())), ''),
  current_setting('archive_mode') <> 'off', (` + LogicalSlotsQuery + `), ARRAY(` + usableSlotsQuery + `)
- FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
+ FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system(), pg_control_checkpoint()`
 )
 
 // runHealthCheck runs one health check and records the result.
@@ -399,7 +399,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	var senders, slots string
-	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders,
+	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &n.checkpointTimeline, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders,
 		&n.Archived, &n.archiveFailure, &n.archives, &slots, &n.usableSlots)
 	if err != nil {
 		return err

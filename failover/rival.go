@@ -36,10 +36,15 @@ func (in *Input) wasRival(n *Node) bool {
 	return n.isReportedAsRival() || n.Seen != 0 && !n.Follower && in.inCluster(n) && n.Timeline >= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader)
 }
 
-// findPromotedRival returns a rival that has a newer timeline than the recorded one, or nil.
+// isPromotedRival reports whether n is a rival that has a newer timeline than the recorded one.
+func (in *Input) isPromotedRival(n *Node) bool {
+	return in.isRival(n) && n.Timeline > in.Decree.Timeline
+}
+
+// findPromotedRival returns the first promoted rival, or nil.
 func (in *Input) findPromotedRival() *Node {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.isRival(n) && n.Timeline > in.Decree.Timeline {
+		if n := &in.Nodes[i]; in.isPromotedRival(n) {
 			return n
 		}
 	}

@@ -3,6 +3,7 @@ package failover
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -27,6 +28,8 @@ type StoredSync struct {
 	Losses []recordedLoss `json:"losses,omitempty"`
 	// HadAgent is set once an agent has given this leader its standby.signal, which outlasts the agent and the proxies.
 	HadAgent bool `json:"had_agent,omitempty"`
+	// NoCheckpointOn holds, by address, the timeline that a server leads or has led without a checkpoint. See unchecked.go.
+	NoCheckpointOn map[string]uint32 `json:"no_checkpoint_on,omitempty"`
 }
 
 // storedSyncOf returns the stored state of the given leader, or the zero Sync if there is none.
@@ -88,12 +91,25 @@ func (in *Input) storedIdentity(address string) Identity {
 }
 
 // planStoredSyncUpdate returns the state to store, and whether it differs from the stored one. A
-// nil state removes the stored one. Nothing changes while no proxy can check the leader: a node
-// that is rebuilt after the leader was lost must not pass for one of its standbys.
+// nil state removes the stored one.
 func (in *Input) planStoredSyncUpdate() (*StoredSync, bool) {
 	if in.Mode != Promote {
 		return nil, in.Stored != nil
 	}
+	next, changed := in.planStoredLeaderUpdate()
+	if !changed {
+		if in.storedTimeline() == 0 {
+			return nil, false
+		}
+		next = new(*in.Stored)
+	}
+	next.NoCheckpointOn = in.listMissingCheckpoints()
+	return next, changed || !maps.Equal(next.NoCheckpointOn, in.Stored.NoCheckpointOn)
+}
+
+// planStoredLeaderUpdate returns a new state without NoCheckpointOn, or false. Nothing changes while no proxy can
+// check the leader: a node that is rebuilt after the leader was lost must not pass for one of its standbys.
+func (in *Input) planStoredLeaderUpdate() (*StoredSync, bool) {
 	d := &in.Decree
 	leader := in.nodeAt(d.Leader)
 	// Use the first suitable report, normally this proxy's own. Taking the newest would alternate

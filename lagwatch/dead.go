@@ -23,14 +23,28 @@ func (b *viewBuilder) setDeadAddresses(v *topology.View, addresses []string) {
 	b.updateNodeStates(v)
 }
 
-// isDeclaredDead reports whether the server of node id is declared dead under any of its addresses.
-func (b *viewBuilder) isDeclaredDead(v *topology.View, id int) bool {
-	if len(b.dead) == 0 {
+// SetUnchecked is like SetDead, for former leaders whose tables may hold changes that a failover has lost.
+// It only keeps reads away from followers.
+func (w *Watcher) SetUnchecked(addresses []string) {
+	addresses = slices.Clone(addresses)
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.setUncheckedAddresses(v, addresses) })
+}
+
+func (b *viewBuilder) setUncheckedAddresses(v *topology.View, addresses []string) {
+	b.unchecked = addresses
+	b.updateNodeStates(v)
+}
+
+func (b *viewBuilder) isDeclaredDead(v *topology.View, id int) bool { return b.isListed(v, id, b.dead) }
+
+// isListed reports whether the list has any address of the server of node id.
+func (b *viewBuilder) isListed(v *topology.View, id int, list []string) bool {
+	if len(list) == 0 {
 		return false
 	}
 	for i := range b.nodes {
 		address := v.Nodes[i].Address
-		if (i == id || b.nodes[i].canonicalID == id) && (slices.Contains(b.dead, address) || slices.Contains(b.dead, servers.ConfiguredAddress(address))) {
+		if (i == id || b.nodes[i].canonicalID == id) && (slices.Contains(list, address) || slices.Contains(list, servers.ConfiguredAddress(address))) {
 			return true
 		}
 	}

@@ -26,3 +26,18 @@ func TestDeadServerIsNotUsed(t *testing.T) {
 	expect("no leader: diverged usable", "n0:5432")
 	expect("leader 0: usable usable")
 }
+
+func TestUncheckedFollowerIsNotUsed(t *testing.T) {
+	c := newFakeCluster(t, 2, lagLimits{})
+	expect := func(want string, unchecked ...string) {
+		t.Helper()
+		c.board.Update(func(v *topology.View) { c.builder.setUncheckedAddresses(v, unchecked) })
+		for range 2 {
+			c.sampleLeader(0, 2, 100, 50)
+			c.sampleFollower(1, 2, 100)
+		}
+		c.expectView(want)
+	}
+	expect("leader 0: usable diverged", "n0:5432", "n1:5432")
+	expect("leader 0: usable usable")
+}

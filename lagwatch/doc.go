@@ -36,7 +36,7 @@
 //   - nodes.go: adding and removing nodes
 //   - cutover.go: switching to another cluster
 //   - drain.go: taking followers out of read rotation
-//   - dead.go: excluding servers that are declared dead
+//   - dead.go: excluding servers that are declared dead, or that an agent must check first
 //   - wait.go, want.go: waiting for a position, and requesting one without waiting
 //
 // Sampling:

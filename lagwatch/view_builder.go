@@ -113,6 +113,7 @@ type viewBuilder struct {
 	shares        readShares
 	drained       map[topology.DrainCause][]string // addresses that are out of read rotation
 	dead          []string                         // addresses of the servers that are declared dead
+	unchecked     []string                         // see Watcher.SetUnchecked
 	nodes         []nodeRecord
 	// systemFixed is set once a leader has been accepted. From then on the cluster's system
 	// identifier cannot change, even if most nodes report another one.
@@ -548,6 +549,8 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 	case !r.isOnLeaderTimelineHistory(v):
 		return topology.Diverged, fmt.Sprintf("WAL replayed to %v and received to %v is not part of the history of the leader's timeline %d",
 			r.position, r.received, v.TimelineNumber(v.History.Timeline))
+	case b.isListed(v, id, b.unchecked):
+		return topology.Diverged, "may hold lost changes from its time as the leader, until its agent has checked it"
 	default:
 		return r.state, cmp.Or(r.reason, r.warning)
 	}

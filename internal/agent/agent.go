@@ -173,5 +173,7 @@ func (a *agent) runObserver(ctx context.Context) {
 func (a *agent) observeServer() {
 	readAt := time.Now()
 	server := readServerState(a.Data)
+	g, _ := readGuard(a.Data, a.Node)
+	server.noCheckpointOn = g.NoCheckpointOn
 	a.update(func(s *state) bool { return s.recordServerState(server, readAt) })
 }

@@ -40,6 +40,7 @@ type serverState struct {
 	timeline uint32 // the newest timeline that has WAL; set unless the server runs in recovery
 	// checkpointTimeline is the timeline of the latest checkpoint; 0 if the control file is unreadable.
 	checkpointTimeline uint32
+	noCheckpointOn     uint32 // see rejoiner.PromotionRecord
 	// becomesLeader is set while a writable server starts, recovers or ends its promotion. It cannot be guarded without a
 	// stop: it may not have looked for standby.signal yet, and with that file it would pass for a follower.
 	becomesLeader bool

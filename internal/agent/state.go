@@ -203,6 +203,9 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 		r.InRecovery = s.verified && s.server.ready
 		r.Untouched = r.InRecovery && s.server.pid == s.untouchedPID
 	}
+	if s.verified && s.server.system != 0 {
+		r.NoCheckpointOn = new(s.server.noCheckpointOn)
+	}
 	if s.verified && s.order.Fence != "" && (s.isSuspended() && !s.server.becomesLeader || !s.server.writable && s.server.hasStandbySignal) {
 		r.FencedEpoch = s.order.Epoch
 	}

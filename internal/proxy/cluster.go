@@ -62,7 +62,7 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 // forwardAgreedLeaderToWatcher tells the watcher, which runs the health checks, about each new leader that the
 // proxies agree on. It runs until p.lease.stop is closed.
 func (p *Proxy) forwardAgreedLeaderToWatcher() {
-	var dead []string
+	var dead, unchecked []string
 	promotes := p.currentConfig().Failover.Mode == failover.Promote
 	for {
 		changed := p.election.Changed()
@@ -71,6 +71,10 @@ func (p *Proxy) forwardAgreedLeaderToWatcher() {
 		if now := listDeadAddresses(s); !slices.Equal(now, dead) {
 			dead = now
 			p.watcher.SetDead(dead)
+		}
+		if now := failover.ListUncheckedServers(s); !slices.Equal(now, unchecked) {
+			unchecked = now
+			p.watcher.SetUnchecked(unchecked)
 		}
 		d := s.Decree
 		p.watcher.Rule(lagwatch.Ruling{Epoch: d.Epoch, System: d.SystemID, Leader: d.Leader, Timeline: d.Timeline, Promotes: promotes})
