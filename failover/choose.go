@@ -238,7 +238,7 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "has the Patroni tag nofailover"
 	case n.Refused[PromoteNode] != "":
 		return n.Refused[PromoteNode]
-	case in.isUnchecked(n):
+	case in.isUnchecked(n) && n.Timeline == in.Decree.Change.Timeline:
 		return uncheckedProblem
 	case !in.hasReadItsWAL(n):
 		return "has not read all of its own log yet"

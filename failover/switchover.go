@@ -34,6 +34,8 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 		return refuse("%s is not a configured node", in.Wish.To)
 	case in.Wish.To != "" && in.nodeAt(in.Wish.To).Priority == NeverPromote:
 		return refuse("%s has the priority never in failover.priorities", in.Wish.To)
+	case in.Wish.To != "" && in.awaitsAgentsCheck(in.nodeAt(in.Wish.To)):
+		return refuse("%s %s: %s", in.Wish.To, uncheckedProblem, adviseOnUncheckedServer(in.nodeAt(in.Wish.To)))
 	case in.findPromotedRival() != nil:
 		return refuse("%s: stop it first", in.describeRival(in.findPromotedRival()))
 	case leader.ForeignWAL:

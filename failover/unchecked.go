@@ -16,24 +16,35 @@ const uncheckedProblem = "may show wrong rows, because it may have crashed befor
 
 // findMissingCheckpoint returns the timeline that n has led without a checkpoint, or 0.
 func (in *Input) findMissingCheckpoint(n *Node) (timeline uint32) {
-	switch {
-	case n.noCheckpointOn != nil:
-		timeline = *n.noCheckpointOn
-	case in.storedTimeline() != 0:
+	if in.storedTimeline() != 0 {
 		timeline = in.Stored.NoCheckpointOn[n.Address]
+	}
+	// A promotion by hand removes the agent's record too, so a replaced leader is cleared only while it follows.
+	replaced := timeline != 0 && timeline < in.Decree.Timeline
+	follows := n.isReachable() && n.Follower && n.Timeline <= in.Decree.Timeline
+	if reported := n.noCheckpointOn; reported != nil && (!replaced || follows && *reported == 0) {
+		timeline = *reported
 	}
 	switch {
 	case in.inCluster(n) && n.checkpointTimeline == timeline: // its agent may have been stopped before that checkpoint
 		return 0
-	case n.Address == in.Decree.Leader && timeline != in.Decree.Timeline: // an operator has adopted it
+	case n.Address == in.Decree.Leader && timeline != in.Decree.Timeline: // it was promoted again, or an operator has adopted it
 		return 0
 	}
 	return timeline
 }
 
-// listMissingCheckpoints returns the next value of StoredSync.NoCheckpointOn. It forgets a node that was removed.
+// listMissingCheckpoints returns the next value of StoredSync.NoCheckpointOn. A removed node may return, so
+// it is kept for as long as its leader change is.
 func (in *Input) listMissingCheckpoints() map[string]uint32 {
 	all := map[string]uint32{}
+	if in.storedTimeline() != 0 {
+		for address, timeline := range in.Stored.NoCheckpointOn {
+			if in.nodeAt(address) == nil && timeline+maxRecordedLosses >= in.Decree.Timeline {
+				all[address] = timeline
+			}
+		}
+	}
 	for i := range in.Nodes {
 		if timeline := in.findMissingCheckpoint(&in.Nodes[i]); timeline != 0 {
 			all[in.Nodes[i].Address] = timeline

@@ -50,6 +50,11 @@ func TestUncheckedServerIsNotUsed(t *testing.T) {
 			in := w.buildInput()
 			in.Nodes = in.Nodes[1:]
 			w.storeSync(&in)
+		}, true},
+		"it was removed long ago": {func(w *world) {
+			in := w.buildInput()
+			in.Nodes, in.Decree.Timeline = in.Nodes[1:], 2+maxRecordedLosses
+			w.storeSync(&in)
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -84,6 +89,14 @@ func TestFailoverWaitsForTheAgentOfAnUncheckedServer(t *testing.T) {
 	w.runAndExpectLeader("n1:5432")
 }
 
+func TestSwitchoverToAnUncheckedServerIsRefused(t *testing.T) {
+	in := newWorldWithUncheckedServer(t).buildInput()
+	in.Wish = &Wish{To: "n1:5432"}
+	if s := Next(in); s.Do != Refuse || !strings.Contains(s.Why, "start the agent of n1:5432") {
+		t.Errorf("%+v", s)
+	}
+}
+
 func TestUncheckedServerPassesOnItsWAL(t *testing.T) {
 	w := newWorldWithUncheckedServer(t)
 	w.write(10)
@@ -101,6 +114,9 @@ func TestUncheckedServerIsAdoptedOnlyOnCommand(t *testing.T) {
 	w := newWorldWithUncheckedServer(t)
 	w.servers[1].up = false
 	w.promoteByHand(w.servers[0])
+	w.checkServers()
+	w.reportMissingCheckpoint(0) // the promotion has removed standby.signal
+	w.reportMissingCheckpoint(3)
 	w.expectBlocked(w.runFor(3*w.settings.Timeout), uncheckedProblem, "lsnproxy server adopt")
 	w.decree.Change.Adopt = "n1:5432"
 	w.runFor(w.settings.Timeout)

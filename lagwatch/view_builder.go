@@ -550,7 +550,7 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Diverged, fmt.Sprintf("WAL replayed to %v and received to %v is not part of the history of the leader's timeline %d",
 			r.position, r.received, v.TimelineNumber(v.History.Timeline))
 	case b.isListed(v, id, b.unchecked):
-		return topology.Diverged, "may hold lost changes from its time as the leader, until its agent has checked it"
+		return topology.Diverged, "may hold lost changes from its time as the leader, until its agent has cleared or rejoined it"
 	default:
 		return r.state, cmp.Or(r.reason, r.warning)
 	}
