@@ -57,7 +57,8 @@ type guard struct {
 
 const guardComment = "Written by lsnproxy agent, so that this leader restarts as a follower."
 
-// readGuard returns the guard in a data directory, if the agent of the given node wrote one.
+// readGuard returns the guard in a data directory, if the agent of the given node wrote one. Of another node's guard it
+// returns only the PromotionRecord, which holds for the files at any address.
 func readGuard(data, node string) (g guard, ok bool) {
 	path := filepath.Join(data, guardFile)
 	text, err := os.ReadFile(path)
@@ -65,8 +66,11 @@ func readGuard(data, node string) (g guard, ok bool) {
 	if isMissing {
 		text, err = os.ReadFile(filepath.Join(data, guardTarget))
 	}
-	if err != nil || json.Unmarshal(text, &g) != nil || g.Node != node || g.Timeout <= 0 || g.Dormant != isMissing {
+	if err != nil || json.Unmarshal(text, &g) != nil || g.Timeout <= 0 || g.Dormant != isMissing {
 		return guard{}, false
+	}
+	if g.Node != node {
+		return guard{PromotionRecord: g.PromotionRecord}, false
 	}
 	_, err = os.Readlink(path)
 	g.isLink = err == nil

@@ -34,7 +34,7 @@ type situation struct {
 	state
 	now time.Time
 
-	guard        guard // valid if hasGuard is set
+	guard        guard // see readGuard
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
 	hasLeftovers bool  // such a server may have files that only a rejoin deals with
 	backlog      backlogState
@@ -194,10 +194,10 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
 	case !s.server.hasStandbySignal:
 		return needPerson, `the follower has no standby.signal; create that file, or after a failed promotion see "Limits" in docs/agent.md`
-	case hasLeader && s.hasGuard && (s.skippedWAL || !s.mustUndoStop()):
+	case hasLeader && (s.skippedWAL || s.hasGuard && !s.mustUndoStop()):
 		return s.planForReplacedLeader()
 	case s.skippedWAL:
-		return needPerson, skippedWALReason + ": it is rejoined when there is a leader; to start it anyway, stop its agent"
+		return needPerson, skippedWALReason + `: it is rejoined when there is a leader; if no other server is left, see "A crash soon after a promotion" in docs/rejoin.md`
 	case s.refused && hasLeader:
 		return rejoin, "the latest rejoin was refused or has failed"
 	case s.refused: // it could follow a newer timeline from the archive, and remove its own WAL

@@ -157,6 +157,7 @@ func TestPlanRepair(t *testing.T) {
 		{"skipped WAL, stopped in a window", changes{stopped, replaced, maintenance, skipped}, needPerson},
 		{"skipped WAL without a leader", changes{stopped, skipped}, needPerson},
 		{"skipped WAL with a leader", changes{stopped, replaced, skipped}, rejoin},
+		{"skipped WAL under an earlier address", changes{stopped, replaced, skipped, func(s *situation) { s.guard, s.hasGuard = guard{}, false }}, rejoin},
 		{"no skipped WAL in a window", changes{running, replaced, maintenance, func(s *situation) { s.cannotSkipWAL = true }}, clearRecord},
 		{"an empty data directory", changes{replaced, unguarded, func(s *situation) { s.server = serverState{} }}, needPerson},
 	} {

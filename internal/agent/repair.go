@@ -37,8 +37,8 @@ type repairer struct {
 
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
-	checkedStart  bool // checkStart has passed since the situation was last updated
-	skipConfirmed bool // situation.skippedWAL is set, and not only because of an error
+	checkedStart bool                 // checkStart has passed since the situation was last updated
+	skipVerdict  rejoiner.SkipVerdict // final unless it is HasNotFollowed
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -49,7 +49,7 @@ type attempt struct {
 }
 
 func (a *agent) newRepairer() *repairer {
-	return &repairer{agent: a, attempts: map[action]attempt{}, processes: true}
+	return &repairer{agent: a, attempts: map[action]attempt{}, processes: true, skipVerdict: rejoiner.HasNotFollowed}
 }
 
 func (r *repairer) run(ctx context.Context) {

@@ -13,24 +13,23 @@ import (
 
 const skippedWALReason = "it has followed a later timeline, and may show wrong rows, because it may have crashed before its first checkpoint as the leader"
 
-// updateSkippedWAL runs a program, so it does nothing until the server's files suggest a verdict. A server that
-// has skipped WAL stays so for as long as its guard has the record.
+// updateSkippedWAL runs a program, so it does nothing until the server's files suggest a verdict. The
+// verdict holds for as long as the guard has the record.
 func (r *repairer) updateSkippedWAL(ctx context.Context) {
 	s, led := &r.situation, r.situation.guard.NoCheckpointOn
-	s.cannotSkipWAL = false
-	if led == 0 || s.server.writable || s.busy {
-		s.skippedWAL, r.skipConfirmed = false, false
-		return
+	running, failed := s.server.runsAsFollower(), false
+	switch {
+	case led == 0 || s.server.writable || s.busy:
+		r.skipVerdict = rejoiner.HasNotFollowed
+	case r.skipVerdict != rejoiner.HasNotFollowed:
+	case findNewestTimeline(r.Data) > led || running && s.server.checkpointTimeline == led:
+		verdict, err := r.newRejoin("").CheckSkippedWAL(ctx)
+		if failed = err != nil; !failed {
+			r.skipVerdict = verdict
+		}
 	}
-	running := s.server.runsAsFollower()
-	if r.skipConfirmed || findNewestTimeline(r.Data) <= led && (!running || s.server.checkpointTimeline != led) {
-		s.skippedWAL = r.skipConfirmed
-		return
-	}
-	verdict, err := r.newRejoin("").CheckSkippedWAL(ctx)
-	r.skipConfirmed = verdict == rejoiner.MayHaveSkipped && err == nil
-	s.skippedWAL = r.skipConfirmed || err != nil && !running // an error prevents a start, but is no reason for a stop
-	s.cannotSkipWAL = verdict == rejoiner.CannotSkip
+	s.skippedWAL = r.skipVerdict == rejoiner.MayHaveSkipped || failed && !running // an error prevents a start, but is no reason for a stop
+	s.cannotSkipWAL = r.skipVerdict == rejoiner.CannotSkip
 }
 
 // clearPromotionRecord keeps the verdict for a time when the server has removed the WAL that shows it. It writes in

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -25,6 +26,9 @@ func (r *repairer) checkStart(ctx context.Context, leader string) error {
 		if err := job.CheckStart(ctx, s.server.timeline, branch); err != nil {
 			s.startFailed, s.cannotRejoin = true, false
 			return err
+		}
+		if s.guard.NoCheckpointOn == s.server.timeline && job.HasNoWALToSkip(ctx, s.server.timeline, branch) {
+			r.skipVerdict = rejoiner.CannotSkip
 		}
 	}
 	r.checkedStart = true

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"os"
 	"slices"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // Until its first checkpoint, a promoted server keeps the minimum recovery point of its promotion. If it crashes and
@@ -46,6 +48,18 @@ func (r *Rejoin) CheckSkippedWAL(ctx context.Context) (SkipVerdict, error) {
 		j.hasArchive = command != "" || err != nil
 	}
 	return j.judgeSkippedWAL(d), nil
+}
+
+// HasNoWALToSkip reports whether a stopped server is still on the given timeline, and has written nothing after
+// branch. Once it has followed the next timeline, its files may no longer show that.
+func (r *Rejoin) HasNoWALToSkip(ctx context.Context, timeline uint32, branch lsn.LSN) bool {
+	r.setDefaults()
+	j, d, _ := r.findEndOfTimeline(ctx, timeline) // an error proves nothing
+	if j == nil {
+		return false
+	}
+	j.hasArchive = true // the safe assumption
+	return d.last.end <= branch && !j.mayBeShorterCopy(d.history, uint64(d.last.end))
 }
 
 func (j *job) judgeSkippedWAL(d divergence) SkipVerdict {

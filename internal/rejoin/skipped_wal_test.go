@@ -19,6 +19,7 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 		"in a record that spans two segments": {diverges: true, spans: true},
 		"the archive replaces the segment":    {diverges: true, replaced: true},
 		"it is stopped before it follows":     {diverges: true, replaced: true, stays: true},
+		"nothing to skip at a boundary":       {atBoundary: true},
 		"nothing to skip":                     {},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -61,6 +62,12 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			if mustValue(r.CheckSkippedWAL(soon(t))) != HasNotFollowed {
 				t.Error("the server has skipped its WAL before its start")
 			}
+			if got := r.HasNoWALToSkip(soon(t), 2, branch); got == c.diverges {
+				t.Errorf("HasNoWALToSkip is %t before the start", got)
+			}
+			if c.atBoundary && !c.diverges {
+				return // only that check can clear the server
+			}
 
 			u.insert(next, "later")
 			restore := "cp " + next.DataDir() + "/pg_wal/%f %p"
@@ -85,6 +92,9 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			r = u.newRejoin(n, next) // as an operator runs it
 			if got := mustValue(r.CheckSkippedWAL(soon(t))); got != want {
 				t.Errorf("after the start: %v", got)
+			}
+			if r.HasNoWALToSkip(soon(t), 2, branch) && c.diverges {
+				t.Error("the start has hidden the skipped WAL")
 			}
 			must(t, r.Run(soon(t)))
 			if log := u.log.String(); strings.Contains(log, errSkippedOwnWAL.Error()) != c.diverges || strings.Contains(log, "keeping the old data directory") != c.diverges {
