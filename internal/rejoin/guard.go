@@ -36,6 +36,9 @@ const otherWALGuardText = `# lsnproxy rejoin has found that this server may have
 // suspendedGuard is the name of otherWALGuard while recoveryGuard stands in for it. Single-user mode refuses the file too.
 const suspendedGuard = OwnFilePrefix + "suspended"
 
+// suspendedSignal is the name of standby.signal during that time. The agent's state in it must outlast a killed rejoin.
+const suspendedSignal = OwnFilePrefix + "suspended-signal"
+
 // findDivergenceAndGuard is like findDivergence, and writes otherWALGuard if the result calls for it.
 func (j *job) findDivergenceAndGuard(ctx context.Context) (divergence, error) {
 	d, err := j.findDivergence(ctx)
@@ -43,7 +46,10 @@ func (j *job) findDivergenceAndGuard(ctx context.Context) (divergence, error) {
 		err = cmp.Or(j.compareBacklog(ctx, &d), err)
 	}
 	// A recorded leader that only cannot be compared must be able to start: the next failover may wait for it.
-	if j.wasLeader && (d.differs || needsBackup(err) && j.LedTimeline == 0) {
+	uncompared := needsBackup(err) && j.LedTimeline == 0
+	// Without an agent's record, nothing would notice that a start has skipped the server's WAL.
+	maySkip := d.last.end > d.branch && d.control.checkpointTimeline < d.commonTimeline && j.readPromotionRecord().NoCheckpointOn == 0
+	if j.wasLeader && (d.differs || uncompared || maySkip && !d.control.isFollower()) {
 		err = cmp.Or(j.writeOtherWALGuard(), err)
 	}
 	return d, err
@@ -84,7 +90,7 @@ func (h *localServer) recoverFromCrash(ctx context.Context, c controlData) error
 	if err := h.writeFile(h.path(autoConf), append(conf, recoveryGuard...)); err != nil {
 		return err
 	}
-	err = errors.Join(h.renameIfPresent(otherWALGuard, suspendedGuard), os.RemoveAll(h.path("recovery.signal")), os.RemoveAll(h.path("standby.signal")))
+	err = errors.Join(h.renameIfPresent(otherWALGuard, suspendedGuard), os.RemoveAll(h.path("recovery.signal")), h.renameIfPresent("standby.signal", suspendedSignal))
 	if err != nil {
 		return errors.Join(err, h.removeRecoveryGuard())
 	}
@@ -105,7 +111,14 @@ func (h *localServer) removeRecoveryGuard() error {
 	if !strings.Contains(string(conf), recoveryGuard) {
 		return nil
 	}
-	if err := errors.Join(h.renameIfPresent(suspendedGuard, otherWALGuard), h.restoreStandbySignal(h.data)); err != nil {
+	if err := errors.Join(h.renameIfPresent(suspendedGuard, otherWALGuard), h.renameIfPresent(suspendedSignal, "standby.signal")); err != nil {
+		return err
+	}
+	_, err := os.Stat(h.path("standby.signal"))
+	if err != nil { // an earlier release deleted the file
+		err = h.restoreStandbySignal(h.data)
+	}
+	if err := errors.Join(err, h.sync(h.data)); err != nil {
 		return err
 	}
 	return h.writeFile(h.path(autoConf), []byte(strings.ReplaceAll(string(conf), recoveryGuard, "")))

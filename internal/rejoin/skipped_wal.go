@@ -62,10 +62,14 @@ func (r *Rejoin) HasNoWALToSkip(ctx context.Context, timeline uint32, branch lsn
 	return d.last.end <= branch && !j.mayBeShorterCopy(d.history, uint64(d.last.end))
 }
 
+func (h *localServer) readPromotionRecord() (record PromotionRecord) {
+	text, _ := os.ReadFile(h.path("standby.signal")) // only an agent's file has the record
+	_ = json.Unmarshal(text, &record)
+	return record
+}
+
 func (j *job) judgeSkippedWAL(d divergence) SkipVerdict {
-	var promotion PromotionRecord
-	text, _ := os.ReadFile(j.path("standby.signal")) // only an agent's file has the record
-	_ = json.Unmarshal(text, &promotion)
+	promotion := j.readPromotionRecord()
 	i := slices.IndexFunc(d.history, func(s timelineSpan) bool { return s.id == promotion.NoCheckpointOn })
 	switch {
 	case d.control.checkpointTimeline == promotion.NoCheckpointOn: // the agent did not see it, as in a shutdown

@@ -3,12 +3,31 @@ package rejoin
 import (
 	"encoding/json"
 	"errors"
+	"os"
+	"os/exec"
+	"runtime"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
+
+// promoteWithoutCheckpoint returns the second leader and its follower.
+func (u *unattended) promoteWithoutCheckpoint() (n, next *pgcluster.Node) {
+	t := u.t
+	first, n, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, first, "CREATE TABLE filler AS SELECT generate_series(1, 20000)") // its pages make the checkpoint slow
+	u.insert(first, "early")
+	u.awaitRows(n, first)
+	must(t, first.Stop(pgcluster.Fast))
+	u.promote(n)
+	must(t, next.Set(soon(t), "primary_conninfo", n.URL("postgres")))
+	u.insert(n, "also shared")
+	return n, next
+}
 
 // The second leader crashes before its first checkpoint, and follows the third from the archive.
 func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
@@ -25,15 +44,8 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			u := newUnattended(t, 2, map[string]string{"checkpoint_timeout": "1h", "autovacuum": "off"})
-			first, n, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
-			query(t, first, "CREATE TABLE filler AS SELECT generate_series(1, 20000)") // its pages make the checkpoint slow
-			u.insert(first, "early")
-			u.awaitRows(n, first)
-			must(t, first.Stop(pgcluster.Fast))
-			u.promote(n)
+			n, next := u.promoteWithoutCheckpoint()
 			must(t, n.WriteFile("standby.signal", mustValue(json.Marshal(PromotionRecord{NoCheckpointOn: 2}))))
-			must(t, next.Set(soon(t), "primary_conninfo", n.URL("postgres")))
-			u.insert(n, "also shared")
 			if c.atBoundary {
 				end := query(t, n, "SELECT pg_switch_wal()")
 				eventually(t, "the switch is replayed", func() bool {
@@ -53,7 +65,7 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			}
 
 			r := u.newRejoin(n, next)
-			r.LedTimeline, r.MayDiscard = 2, func(DivergedCommit) bool { return true }
+			r.MayDiscard = func(DivergedCommit) bool { return true }
 			lines := strings.Split(strings.TrimSpace(query(t, next, "SELECT pg_read_file('pg_wal/00000003.history')")), "\n")
 			branch := mustValue(lsn.Parse(strings.Fields(lines[len(lines)-1])[1]))
 			if err := r.CheckStart(soon(t), 2, branch); errors.Is(err, errMaySkipOwnWAL) != c.diverges {
@@ -114,5 +126,39 @@ func TestShutdownCheckpointRulesOutSkippedWAL(t *testing.T) {
 	must(t, n.Stop(pgcluster.Fast))
 	if got := mustValue(u.newRejoin(n, first).CheckSkippedWAL(soon(t))); got != CannotSkip {
 		t.Errorf("got %v", got)
+	}
+}
+
+// The rejoin ends just before its crash recovery, without a chance to undo anything.
+func TestKilledRejoinLeavesNoWayToSkipWALUnnoticed(t *testing.T) {
+	t.Parallel()
+	for _, record := range []string{`{"no_checkpoint_on":2}`, ""} {
+		u := newUnattended(t, 2, map[string]string{"checkpoint_timeout": "1h", "autovacuum": "off"})
+		n, next := u.promoteWithoutCheckpoint()
+		u.awaitRows(next, n)
+		u.promote(next)
+		u.insert(n, "lost")
+		must(t, errors.Join(n.Kill(), n.WriteFile("standby.signal", []byte(record))))
+
+		r := u.newRejoin(n, next)
+		r.Command = func(path string, args ...string) *exec.Cmd {
+			if slices.Contains(args, "--single") {
+				runtime.Goexit()
+			}
+			return n.Command(path, args...)
+		}
+		var killed sync.WaitGroup
+		killed.Go(func() { t.Errorf("the rejoin has ended: %v", r.Run(soon(t))) })
+		killed.Wait()
+
+		r = u.newRejoin(n, next)
+		h := mustValue(r.findServer(soon(t)))
+		if got := string(mustValue(os.ReadFile(h.path("standby.signal")))); got != record {
+			t.Errorf("standby.signal has %q, want %q", got, record)
+		}
+		if _, err := os.Stat(h.path(otherWALGuard)); (err == nil) != (record == "") {
+			t.Errorf("with the record %q, the guard against a start: %v", record, err)
+		}
+		u.rejoin(r, n, next, "rewound the server")
 	}
 }

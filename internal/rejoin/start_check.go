@@ -37,7 +37,8 @@ func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN
 		if err := j.checkDivergedCommits(ctx, d); err != nil {
 			return err
 		}
-		if r.LedTimeline == timeline && d.control.checkpointTimeline < timeline {
+		hasLed := r.LedTimeline == timeline || j.readPromotionRecord().NoCheckpointOn == timeline
+		if hasLed && d.control.checkpointTimeline < timeline {
 			return errMaySkipOwnWAL
 		}
 		if err := j.keepDivergedWAL(ctx, d); err != nil && ctx.Err() == nil { // a failover may be waiting for the server
