@@ -162,7 +162,7 @@ func (c *stateMachine) grantLease(p pendingLease) {
 	}
 	d := c.state.Decree
 	d.Plan = nil
-	g := leaseGrant{Nonce: p.nonce, Lease: int64(c.maxLeaseDuration()), Decree: d, Dead: c.state.Dead}
+	g := leaseGrant{Nonce: p.nonce, Lease: int64(c.maxLeaseDuration()), Decree: d, Dead: c.state.Dead, Unchecked: c.knownUncheckedServers()}
 	for epoch, until := range h.leases {
 		if until <= c.now {
 			delete(h.leases, epoch)
@@ -241,6 +241,7 @@ func (c *stateMachine) sendStateToNonVoters() {
 	d := c.state.Decree
 	d.Plan = nil
 	n := notice{Term: c.coordinator.term, Decree: d, Voters: c.state.Voters, Maintenance: c.state.Maintenance, Dead: c.state.Dead}
+	n.Unchecked = c.knownUncheckedServers()
 	for _, p := range sortedPeers(c.members) {
 		if _, votes := c.state.Voters[p.number]; !votes && !p.gone {
 			c.queueJSONMessage(p.id, kindNotice, n)

@@ -1,6 +1,7 @@
 package election
 
 import (
+	"encoding/json"
 	"maps"
 	"slices"
 	"time"
@@ -65,6 +66,7 @@ type settings struct {
 	expect                     int
 	standalone                 bool
 	warn                       func(text string, args ...any)
+	listUnchecked              func(Decree, json.RawMessage) []string
 }
 
 // peer describes one proxy process. The field number identifies the proxy's data directory and

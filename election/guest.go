@@ -40,7 +40,7 @@ func (c *stateMachine) newOldProcessStateMachine() *stateMachine {
 	s.standalone = false
 	g := newStateMachine(s, peer{id: c.self.id, number: newRandomID(), incarnation: c.self.incarnation}, storedState{bootstrap: bootstrapState{Cluster: c.self.cluster}})
 	g.copyProcessState(c)
-	g.sharing.isGuest, g.client.dead = true, c.knownDeadServers()
+	g.sharing.isGuest, g.client.dead, g.client.unchecked = true, c.knownDeadServers(), new(c.knownUncheckedServers())
 	// A standalone proxy's lease had no expiry so far, so give it one.
 	g.client.lease.until = min(g.client.lease.until, c.now+c.lease)
 	g.state.Failovers = c.state.Failovers
@@ -87,6 +87,7 @@ func (c *stateMachine) notifyOldProcess() {
 		k.notifiedEpoch, k.nextNotice = d.Epoch, c.now+c.heartbeat
 		d.Plan = nil
 		n := notice{Term: max(c.raft.BasicStatus().GetTerm(), c.notice.term), Decree: d, Voters: c.knownVoters(), Maintenance: c.state.Maintenance, Dead: c.knownDeadServers()}
+		n.Unchecked = c.knownUncheckedServers()
 		if c.hasRecentCoordinatorUpdate() {
 			n.Maintenance = c.notice.maintenance
 		}

@@ -12,9 +12,10 @@ const forever = time.Duration(math.MaxInt64)
 
 // leaseClient holds this process's write lease and the state for renewing it.
 type leaseClient struct {
-	decree Decree       // the newest leader record that this process knows
-	dead   []DeadServer // the dead servers according to the coordinator's latest message
-	lease  lease
+	decree    Decree       // the newest leader record that this process knows
+	dead      []DeadServer // the dead servers according to the coordinator's latest message
+	unchecked *[]string    // State.Unchecked according to that message; nil before the first
+	lease     lease
 	// confirmedUntil is the expiry of the latest grant, including grants that are not a write
 	// lease because the leader record names no leader.
 	confirmedUntil time.Duration
@@ -123,7 +124,7 @@ func (c *stateMachine) handleLeaseGrant(g leaseGrant) {
 		return
 	}
 	delete(w.sentAt, g.Nonce)
-	c.storeDeadServers(g.Decree, g.Dead)
+	c.storeExcludedServers(g.Decree, g.Dead, g.Unchecked)
 	if w.storeLeaderRecordIfNewer(g.Decree) {
 		c.out.stateChanged = true
 	}
@@ -244,7 +245,7 @@ type receivedNotice struct {
 // If the update is from an older Raft term, only its leader record is used, and only if that record
 // is newer.
 func (c *stateMachine) applyCoordinatorUpdate(from string, n notice) {
-	c.storeDeadServers(n.Decree, n.Dead)
+	c.storeExcludedServers(n.Decree, n.Dead, n.Unchecked)
 	if c.client.storeLeaderRecordIfNewer(n.Decree) {
 		c.out.stateChanged = true
 	}

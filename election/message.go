@@ -61,7 +61,8 @@ type leaseGrant struct {
 	Lease  int64  `json:"lease"` // duration in nanoseconds, counted from when the request was sent
 	Decree Decree `json:"decree"`
 
-	Dead []DeadServer `json:"dead,omitempty"`
+	Dead      []DeadServer `json:"dead,omitempty"`
+	Unchecked []string     `json:"unchecked,omitempty"`
 }
 
 // notice is the coordinator's message to non-voting members. It carries the state that voters get
@@ -72,6 +73,7 @@ type notice struct {
 	Voters      map[uint64]string `json:"voters"`
 	Maintenance Maintenance       `json:"maintenance,omitzero"`
 	Dead        []DeadServer      `json:"dead,omitempty"`
+	Unchecked   []string          `json:"unchecked,omitempty"`
 }
 
 // encodeMessage returns a message with the given header and body. h.name must be at most MaxID bytes long.

@@ -86,7 +86,7 @@ func (o *Options) settings() settings {
 	return settings{
 		heartbeat: o.Heartbeat, election: o.Election, lease: o.Lease,
 		hold:   o.Lease + time.Duration(float64(o.Lease)*o.Drift),
-		voters: o.Voters, expect: o.Expect, standalone: o.Bind == "", warn: o.Log.Warn,
+		voters: o.Voters, expect: o.Expect, standalone: o.Bind == "", warn: o.Log.Warn, listUnchecked: o.ListUnchecked,
 	}
 }
 

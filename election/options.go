@@ -1,6 +1,7 @@
 package election
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -42,6 +43,9 @@ type Options struct {
 	// than another's, where 0.01 is one percent.
 	Heartbeat, Election, Lease time.Duration
 	Drift                      float64
+
+	// ListUnchecked computes State.Unchecked from the replicated state. It may be nil, and must not block.
+	ListUnchecked func(d Decree, syncSet json.RawMessage) []string
 
 	// Received is called with each message that another member sends with Forward. It must not
 	// block.

@@ -96,17 +96,29 @@ func (c *stateMachine) awaitsSyncSetConfirmation() bool {
 	return c.appliedTerm < term || c.state.SyncSet.isUnconfirmedIn(term) // the set may be in entries that are not applied yet
 }
 
-// storeDeadServers stores the list of dead servers that arrived with a leader record from the
-// coordinator. It travels with that record, so that no proxy learns of a new leader without also
+// storeExcludedServers stores the dead and the unchecked servers that arrived with a leader record from the
+// coordinator. They travel with that record, so that no proxy learns of a new leader without also
 // learning which server may have a timeline of the same number.
-func (c *stateMachine) storeDeadServers(d Decree, dead []DeadServer) {
+func (c *stateMachine) storeExcludedServers(d Decree, dead []DeadServer, unchecked []string) {
 	if d.Epoch < c.client.decree.Epoch {
 		return
 	}
-	if !slices.EqualFunc(c.client.dead, dead, func(a, b DeadServer) bool { return a.Address == b.Address }) {
+	sameDead := slices.EqualFunc(c.client.dead, dead, func(a, b DeadServer) bool { return a.Address == b.Address })
+	if !sameDead || !slices.Equal(c.knownUncheckedServers(), unchecked) {
 		c.out.stateChanged = true
 	}
-	c.client.dead = dead
+	c.client.dead, c.client.unchecked = dead, &unchecked
+}
+
+// knownUncheckedServers prefers the coordinator's latest message, because a former voter's replicated state stands still.
+func (c *stateMachine) knownUncheckedServers() []string {
+	switch {
+	case c.client.unchecked != nil && !c.isCoordinator():
+		return *c.client.unchecked
+	case c.listUnchecked == nil:
+		return nil
+	}
+	return c.listUnchecked(c.state.Decree, c.state.SyncSet.Value)
 }
 
 // knownDeadServers returns the servers that this proxy must treat as dead. A voter combines its

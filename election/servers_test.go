@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 )
@@ -100,6 +101,30 @@ func TestServerRecordsSurviveRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.waitFor("no server is dead", func() bool { return len(g.nodes["b"].State().Dead)+len(n.State().Dead) == 0 })
+}
+
+func TestUncheckedServersReachProcessesWithoutAVote(t *testing.T) {
+	t.Parallel()
+	g := newGroup(t, "a", "b")
+	g.setOptions(func(o *Options) {
+		o.Voters = []string{"a"}
+		o.ListUnchecked = func(_ Decree, set json.RawMessage) (all []string) { _ = json.Unmarshal(set, &all); return all }
+	}, "a", "b")
+	g.start("a", "b")
+	n := g.awaitCoordinator("a")
+	for _, want := range [][]string{{"pg2:5432"}, {}, {"pg3:5432"}} {
+		if err := n.StoreSyncSet(timeoutContext(t, time.Minute), mustMarshalJSON(want)); err != nil {
+			t.Fatal(err)
+		}
+		g.waitFor(fmt.Sprint("both know ", want), func() bool {
+			return slices.Equal(n.State().Unchecked, want) && slices.Equal(g.nodes["b"].State().Unchecked, want)
+		})
+	}
+	var got []string
+	n.runInStateMachine(func(c *stateMachine) { got = c.newOldProcessStateMachine().knownUncheckedServers() })
+	if !slices.Equal(got, []string{"pg3:5432"}) {
+		t.Errorf("the old process of a take-over knows %v", got)
+	}
 }
 
 // When all proxies stop together, the coordinator may be the only other vote that its successor has.

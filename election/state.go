@@ -32,6 +32,9 @@ type State struct {
 	// up to date.
 	SyncSet json.RawMessage
 	Dead    []DeadServer // the database servers that an operator has declared dead
+	// Unchecked lists the database servers that must serve no reads; see Options.ListUnchecked. Unlike
+	// SyncSet, it also reaches processes without a vote.
+	Unchecked []string
 
 	// Trouble explains to operators why there is no coordinator or why this proxy has lost its
 	// vote. It is empty if all is well.

@@ -24,7 +24,7 @@ func (n *Node) buildState(c *stateMachine) *State {
 	s := &State{
 		Coordinator: c.coordinatorID(), Coordinates: c.isCoordinator(), Term: c.raft.BasicStatus().GetTerm(),
 		Decree: c.client.decree, Failovers: c.state.Failovers, Trouble: c.describeElectionProblem(), Maintenance: c.state.Maintenance,
-		SyncSet: c.state.SyncSet.Value, Dead: c.knownDeadServers(),
+		SyncSet: c.state.SyncSet.Value, Dead: c.knownDeadServers(), Unchecked: c.knownUncheckedServers(),
 	}
 	if c.hasRecentCoordinatorUpdate() {
 		s.Maintenance = c.notice.maintenance

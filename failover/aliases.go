@@ -56,15 +56,22 @@ func (d *Decree) dedupNodes(all []Node) []Node {
 	var kept []Node
 	for i := range all {
 		n, duplicate := &all[i], false
+		var aliases []string
 		for j := range all {
-			duplicate = duplicate || j != i && all[j].isSameServer(n) && isPreferred(&all[j], n, j < i)
+			if o := &all[j]; j != i && o.isSameServer(n) {
+				aliases, duplicate = append(aliases, o.Address), duplicate || isPreferred(o, n, j < i)
+			}
 		}
 		if named(n) || !duplicate {
 			kept = append(kept, *n)
+			kept[len(kept)-1].aliases = aliases
 		}
 	}
 	return kept
 }
+
+// listAddresses returns all configured addresses of the node's server.
+func (n *Node) listAddresses() []string { return append([]string{n.Address}, n.aliases...) }
 
 // mayBeLeaderAlias reports whether n, which acts as a leader, may be the recorded leader under
 // another address. After a restart, one address shows the new start time before the other does. So

@@ -18,6 +18,7 @@ import (
 // lacks the privileges to read are left empty.
 type Node struct {
 	Address string
+	aliases []string         // the server's other addresses; see dedupNodes
 	Seen    topology.Instant // start of the latest successful check; 0 if there was none
 	Failed  string           // error of the latest check; "" if it succeeded
 

@@ -2,6 +2,8 @@ package failover
 
 import (
 	"cmp"
+	"encoding/json"
+	"maps"
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/election"
@@ -17,16 +19,20 @@ const uncheckedProblem = "may show wrong rows, because it may have crashed befor
 // findMissingCheckpoint returns the timeline that n has led without a checkpoint, or 0.
 func (in *Input) findMissingCheckpoint(n *Node) (timeline uint32) {
 	if in.storedTimeline() != 0 {
-		timeline = in.Stored.NoCheckpointOn[n.Address]
+		for _, address := range n.listAddresses() {
+			timeline = max(timeline, in.Stored.NoCheckpointOn[address])
+		}
 	}
-	// A promotion by hand removes the agent's record too, so a replaced leader is cleared only while it follows.
+	// The agent's record is in standby.signal, which a promotion by hand removes, and which a leader may lack for a while.
 	replaced := timeline != 0 && timeline < in.Decree.Timeline
-	follows := n.isReachable() && n.Follower && n.Timeline <= in.Decree.Timeline
-	if reported := n.noCheckpointOn; reported != nil && (!replaced || follows && *reported == 0) {
-		timeline = *reported
+	leader := in.findLatestLeader()
+	stillLeads := !replaced && (leader == nil || in.isServerAt(n, leader.Address))
+	follows := n.isReachable() && n.Follower && n.Timeline <= in.Decree.Timeline && !stillLeads
+	if r := n.noCheckpointOn; r != nil && (*r == 0 && follows || *r != 0 && !replaced) {
+		timeline = *r
 	}
 	switch {
-	case in.inCluster(n) && n.checkpointTimeline == timeline: // its agent may have been stopped before that checkpoint
+	case in.inCluster(n) && n.checkpointTimeline == timeline:
 		return 0
 	case n.Address == in.Decree.Leader && timeline != in.Decree.Timeline: // it was promoted again, or an operator has adopted it
 		return 0
@@ -34,22 +40,20 @@ func (in *Input) findMissingCheckpoint(n *Node) (timeline uint32) {
 	return timeline
 }
 
-// listMissingCheckpoints returns the next value of StoredSync.NoCheckpointOn. A removed node may return, so
-// it is kept for as long as its leader change is.
+// listMissingCheckpoints returns the next value of StoredSync.NoCheckpointOn. It has each address of a server, because
+// any of them may be the first to answer. A removed node may return, so it is kept for as long as its leader change is.
 func (in *Input) listMissingCheckpoints() map[string]uint32 {
 	all := map[string]uint32{}
 	if in.storedTimeline() != 0 {
-		for address, timeline := range in.Stored.NoCheckpointOn {
-			if in.nodeAt(address) == nil && timeline+maxRecordedLosses >= in.Decree.Timeline {
-				all[address] = timeline
-			}
-		}
+		maps.Copy(all, in.Stored.NoCheckpointOn)
+		maps.DeleteFunc(all, func(_ string, timeline uint32) bool { return timeline+maxRecordedLosses < in.Decree.Timeline })
 	}
 	for i := range in.Nodes {
-		if timeline := in.findMissingCheckpoint(&in.Nodes[i]); timeline != 0 {
-			all[in.Nodes[i].Address] = timeline
+		for _, address := range in.Nodes[i].listAddresses() {
+			all[address] = in.findMissingCheckpoint(&in.Nodes[i])
 		}
 	}
+	maps.DeleteFunc(all, func(_ string, timeline uint32) bool { return timeline == 0 })
 	return all
 }
 
@@ -65,17 +69,17 @@ func (in *Input) awaitsAgentsCheck(n *Node) bool {
 }
 
 func adviseOnUncheckedServer(n *Node) string {
-	return "start the agent of " + n.Address + `, which checks that server; see "A crash soon after a promotion" in docs/rejoin.md`
+	return "start or upgrade the agent of " + n.Address + `, which checks that server; see "A crash soon after a promotion" in docs/rejoin.md`
 }
 
 // ListUncheckedServers returns the sorted addresses of the former leaders that must serve no reads until their agents
-// have checked them.
-func ListUncheckedServers(state *election.State) (addresses []string) {
+// have checked them. It is meant for election.Options.ListUnchecked.
+func ListUncheckedServers(d election.Decree, syncSet json.RawMessage) (addresses []string) {
 	var in Input
-	if in.loadServerRecords(state); in.Stored == nil {
+	if in.loadServerRecords(&election.State{SyncSet: syncSet}); in.Stored == nil {
 		return nil
 	}
-	d := &state.Decree // a single proxy starts without one
+	// A single proxy starts without a leader record.
 	in.Decree = Decree{System: cmp.Or(d.SystemID, in.Stored.System), Leader: d.Leader, Timeline: max(d.Timeline, in.Stored.Timeline)}
 	for address := range in.Stored.NoCheckpointOn {
 		if in.isUnchecked(&Node{Address: address}) {

@@ -15,6 +15,7 @@ import (
 func newWorldWithUncheckedServer(t *testing.T) *world {
 	w := newWorld(t, 3, 3)
 	w.reportMissingCheckpoint(1)
+	w.reportMissingCheckpoint(0) // a shutdown has begun, so the agent has removed standby.signal
 	w.killLeader(0)
 	w.runAndExpectLeader("n2:5432")
 	w.rebuild(w.servers[0], w.servers[1])
@@ -32,7 +33,7 @@ func (w *world) reportMissingCheckpoint(timeline uint32) {
 
 func (w *world) listUncheckedServers(d election.Decree) []string {
 	stored, _ := json.Marshal(w.stored)
-	return ListUncheckedServers(&election.State{Decree: d, SyncSet: stored})
+	return ListUncheckedServers(d, stored)
 }
 
 func TestUncheckedServerIsNotUsed(t *testing.T) {
@@ -84,7 +85,7 @@ func TestUncheckedServerIsNotUsed(t *testing.T) {
 func TestFailoverWaitsForTheAgentOfAnUncheckedServer(t *testing.T) {
 	w := newWorldWithUncheckedServer(t)
 	w.servers[1].up, w.servers[2].up = false, false
-	w.expectBlocked(w.runFor(3*w.settings.Timeout), uncheckedProblem, "start the agent of n1:5432")
+	w.expectBlocked(w.runFor(3*w.settings.Timeout), uncheckedProblem, "the agent of n1:5432")
 	w.reportMissingCheckpoint(0)
 	w.runAndExpectLeader("n1:5432")
 }
@@ -92,7 +93,7 @@ func TestFailoverWaitsForTheAgentOfAnUncheckedServer(t *testing.T) {
 func TestSwitchoverToAnUncheckedServerIsRefused(t *testing.T) {
 	in := newWorldWithUncheckedServer(t).buildInput()
 	in.Wish = &Wish{To: "n1:5432"}
-	if s := Next(in); s.Do != Refuse || !strings.Contains(s.Why, "start the agent of n1:5432") {
+	if s := Next(in); s.Do != Refuse || !strings.Contains(s.Why, "the agent of n1:5432") {
 		t.Errorf("%+v", s)
 	}
 }
@@ -132,5 +133,19 @@ func TestLeaderWithoutACheckpointIsPromotedAgain(t *testing.T) {
 	w.restartLeaderAsFollower()
 	if w.runFor(3 * w.settings.Timeout); w.decree.Leader != "n1:5432" || w.decree.Timeline != 2 {
 		t.Errorf("%+v\n%s", w.decree, strings.Join(w.log, "\n"))
+	}
+}
+
+func TestMissingCheckpointCoversEveryAddress(t *testing.T) {
+	in := newAgentInput()
+	in.Stored = &StoredSync{System: 1, Timeline: 2, NoCheckpointOn: map[string]uint32{"n3:5432": 1}}
+	in.Nodes[2].Identity = in.Nodes[1].Identity
+	in.Nodes = in.Decree.dedupNodes(in.Nodes)
+	if got := in.listMissingCheckpoints(); len(in.Nodes) != 2 || !in.isUnchecked(&in.Nodes[1]) || len(got) != 2 {
+		t.Errorf("%d nodes, and stored: %v", len(in.Nodes), got)
+	}
+	in.Nodes[1].noCheckpointOn = new(uint32)
+	if got := in.listMissingCheckpoints(); len(got) != 0 {
+		t.Errorf("after the agent's check: %v", got)
 	}
 }

@@ -197,7 +197,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case hasLeader && (s.skippedWAL || s.hasGuard && !s.mustUndoStop()):
 		return s.planForReplacedLeader()
 	case s.skippedWAL:
-		return needPerson, skippedWALReason + `: it is rejoined when there is a leader; if no other server is left, see "A crash soon after a promotion" in docs/rejoin.md`
+		return needPerson, skippedWALReason + `: it is rejoined when there is a leader; if a failover waits for it, see "A crash soon after a promotion" in docs/rejoin.md`
 	case s.refused && hasLeader:
 		return rejoin, "the latest rejoin was refused or has failed"
 	case s.refused: // it could follow a newer timeline from the archive, and remove its own WAL

@@ -66,8 +66,8 @@ type Request struct {
 	Resume uint32 `json:"resume,omitempty"`
 	// Untouched is set if the agent has seen the server lead, and nobody else has changed its files or started it since.
 	Untouched bool `json:"untouched,omitempty"`
-	// NoCheckpointOn is the timeline that the server leads or has led without a checkpoint, until it is rejoined or known to
-	// have skipped no WAL. Otherwise it is 0, or nil while the agent has not verified its data directory.
+	// NoCheckpointOn is the timeline that the server leads or has led without a checkpoint, as its standby.signal
+	// records. It is 0 without such a record, and nil while the agent has not verified its data directory.
 	NoCheckpointOn *uint32 `json:"no_checkpoint_on,omitempty"`
 	// StuckOnLock is set if a client waits for a lock that the server has replayed, and no WAL arrives that could release it.
 	StuckOnLock bool `json:"stuck_on_lock,omitempty"`

@@ -25,7 +25,7 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 		return nil
 	}
 	o := c.Cluster.ElectionOptions()
-	o.Version, o.Log = p.version, p.log
+	o.Version, o.Log, o.ListUnchecked = p.version, p.log, failover.ListUncheckedServers
 	o.Client = p.advertisedAddress(c, p.clientListener.Addr())
 	o.Cancel = o.Client
 	if httpListener != nil {
@@ -72,8 +72,8 @@ func (p *Proxy) forwardAgreedLeaderToWatcher() {
 			dead = now
 			p.watcher.SetDead(dead)
 		}
-		if now := failover.ListUncheckedServers(s); !slices.Equal(now, unchecked) {
-			unchecked = now
+		if !slices.Equal(s.Unchecked, unchecked) {
+			unchecked = s.Unchecked
 			p.watcher.SetUnchecked(unchecked)
 		}
 		d := s.Decree
