@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 
 	"go.etcd.io/raft/v3"
@@ -41,18 +42,35 @@ func (c *stateMachine) becomeOnlyVoter() error {
 	case c.pickProxyForQuorumRecovery(present) != c.self.id:
 		return fmt.Errorf("%s is a voter and has more complete state: run the command on that proxy", c.pickProxyForQuorumRecovery(present))
 	}
+	c.applyRestOfLog()
 	r := c.state
 	r.Voters = map[uint64]string{c.self.number: c.self.id}
 	r.Hold = max(r.Hold, c.hold)
 	r.SyncSet, r.Dead = storedSyncSet{}, c.knownDeadServers() // the lost voters may have had a newer synchronous set
-	if c.client.decree.Epoch > r.Decree.Epoch {
-		r.Decree = c.client.decree // this proxy has learned of a newer leader record from the coordinator, outside Raft
+	if d := c.client.decree; d.Epoch > r.Decree.Epoch || d.Epoch == r.Decree.Epoch && d.Leader != r.Decree.Leader {
+		r.Decree = d // this proxy has learned of a newer leader record from the coordinator, outside Raft
 	}
 	c.failRequests(ErrUnknown)
 	c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
 	c.notice, c.names, c.storage = receivedNotice{}, map[uint64]string{}, raft.NewMemoryStorage()
 	c.initCluster(r, deriveClusterID(c.bootstrap.Founder, c.bootstrap.Serial))
 	return nil
+}
+
+// applyRestOfLog applies the commands that this proxy has stored, but does not know to be committed. After a restart those
+// can be all of a term's, and the lost voters may have acted on any of them. The caller must replace the Raft log.
+func (c *stateMachine) applyRestOfLog() {
+	last, err := c.storage.LastIndex()
+	if must(err); last <= c.applied {
+		return
+	}
+	entries, err := c.storage.Entries(c.applied+1, last+1, math.MaxUint64)
+	must(err)
+	for _, e := range entries {
+		if d, err := decodeEntry(e); err == nil && d.change == nil {
+			_ = c.state.apply(d.command) // a command that fails changes nothing
+		}
+	}
 }
 
 // pickProxyForQuorumRecovery returns the ID of the proxy that the operator should make the only voter after
