@@ -112,12 +112,14 @@ const (
 	lockAdvice         = ` keeps a lock that it has replayed: see "Locked catalogs" in docs/failover.md`
 )
 
-// adviseOnBlockedStep returns what an operator can do to unblock the step, or "" if it is not blocked.
+// adviseOnBlockedStep returns what an operator can do to unblock the step, or "" if it ends by itself.
 func (in *Input) adviseOnBlockedStep(s Step) string {
 	c := in.Decree.Change
 	switch {
 	case s.Phase == Postponed:
 		return in.adviseOnPostponement(s)
+	case s.Phase == Agree:
+		return "if this lasts, let the proxies reach " + s.Node + ", or stop that server and any agent of it, so that it is replaced"
 	case !s.Blocked:
 		return ""
 	case in.isLeaderUnlisted():

@@ -195,3 +195,12 @@ func TestSoleRemedyIsNoAlternative(t *testing.T) {
 		t.Errorf("the advice is %q", advice)
 	}
 }
+
+func TestAdviceOnALeaderThatOnlyItsFollowersReach(t *testing.T) {
+	in := newAgentInput()
+	in.Voters, in.Sights = 1, []Sight{{Leader: "n1:5432", Timeline: 2, Silent: in.Timeout}}
+	in.Nodes[0].Failed, in.Nodes[1].Sender = "timeout", "n1:5432"
+	if s := Next(*in); s.Phase != Agree || !strings.Contains(in.adviseOnBlockedStep(s), "let the proxies reach n1:5432") {
+		t.Errorf("%+v: %q", s, in.adviseOnBlockedStep(s))
+	}
+}

@@ -175,7 +175,7 @@ type Status struct {
 	Phase       Phase
 	Blocked     bool
 	Why         string
-	Remedy      string // the suggested action if Blocked is set
+	Remedy      string // the suggested action if Blocked is set, or if the phase can last
 	Change      *Change
 	Nodes       []Node
 
