@@ -183,6 +183,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	if n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it, and then lsnproxy server adopt %[1]s --accept-data-loss", n.Address))
 	}
+	if len(advice) == 0 {
+		return `if no follower can be made promotable, see "Keep the data of one server" in docs/disaster-recovery.md`
+	}
 	return strings.TrimPrefix(strings.Join(advice, "; "), "or ") // the last remedy may be the only one
 }
 

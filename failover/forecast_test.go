@@ -204,3 +204,12 @@ func TestAdviceOnALeaderThatOnlyItsFollowersReach(t *testing.T) {
 		t.Errorf("%+v: %q", s, in.adviseOnBlockedStep(s))
 	}
 }
+
+func TestAdviceIfOnlyADeadLeaderHadTheTimeline(t *testing.T) {
+	in := newAgentInput()
+	in.setChange(Failover, Fence, "")
+	in.Nodes[0].Dead, in.Nodes[1].Timeline, in.Nodes[2].Timeline = true, 1, 1
+	if got := in.adviseOnBlockedStep(in.selectPromotionTarget()); !strings.Contains(got, "Keep the data of one server") {
+		t.Errorf("got %q", got)
+	}
+}
