@@ -56,7 +56,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 		if err := j.unlinkServerSpecificFiles(); err != nil {
 			j.Log.Warn("the old data directory shares configuration files with the new one", "error", err)
 		}
-		err = j.swapDataDir(newDir, j.data+"."+stamp+oldDataDirMark)
+		err = j.swapDataDir(newDir, stamp)
 	}
 	if err != nil {
 		return errors.Join(err, j.removeAbandonedCopy())
@@ -248,9 +248,10 @@ func (j *job) removeAbandonedCopy() error {
 	return os.Remove(j.copyListFile())
 }
 
-// swapDataDir moves the current data directory aside, to the given path, and puts newDir in its
+// swapDataDir moves the current data directory aside, under the given timestamp, and puts newDir in its
 // place. It keeps the replaced directory only if it may hold data that no other server has.
-func (j *job) swapDataDir(newDir, oldDirPath string) (err error) {
+func (j *job) swapDataDir(newDir, timestamp string) (err error) {
+	oldDirPath := j.data + "." + timestamp + oldDataDirMark
 	if j.newDirLock, err = lockDir(newDir); err != nil {
 		return err
 	}
@@ -265,6 +266,9 @@ func (j *job) swapDataDir(newDir, oldDirPath string) (err error) {
 	}
 	if j.isRedundant() && !(j.uncompared && j.KeepAll) { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
+	}
+	if err := j.moveOldTablespaces(oldDirPath, timestamp); err != nil {
+		j.Log.Warn("could not move the old data directory's tablespaces; create no tablespace at their paths", "error", err)
 	}
 	old := &localServer{Rejoin: j.Rejoin, data: oldDirPath}
 	if err := errors.Join(old.markAllArchived(j.unshared), os.RemoveAll(old.path(otherWALGuard))); err != nil {

@@ -2,7 +2,6 @@ package rejoin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -24,7 +22,7 @@ import (
 const timestampLayout = "20060102T150405"
 
 var (
-	copyDirName      = regexp.MustCompile(`^rejoined-\d{8}T\d{6}$`)
+	copyDirName      = regexp.MustCompile(`^(rejoined|replaced)-\d{8}T\d{6}$`)
 	oldDataDirSuffix = regexp.MustCompile(`\.\d{8}T\d{6}` + oldDataDirMark + `$`)
 )
 
@@ -120,64 +118,4 @@ func (r *Rejoin) mapTablespace(location string) string {
 		}
 	}
 	return location
-}
-
-// pruneOldDataDirs removes the replaced data directories, except for the given number of newest
-// ones. With the KeepAll option it removes nothing.
-func (j *job) pruneOldDataDirs(keep int) error {
-	if j.KeepAll {
-		return nil
-	}
-	entries, err := os.ReadDir(filepath.Dir(j.data))
-	if err != nil {
-		return err
-	}
-	var all []string
-	for _, e := range entries {
-		if base := filepath.Base(j.data); e.IsDir() && oldDataDirSuffix.ReplaceAllString(e.Name(), "") == base && e.Name() != base {
-			all = append(all, filepath.Join(filepath.Dir(j.data), e.Name()))
-		}
-	}
-	slices.Sort(all)
-	for _, old := range all[:max(len(all)-keep, 0)] {
-		j.Log.Warn("removing an old data directory", "directory", old)
-		err = errors.Join(err, j.removeOldDataDir(old))
-	}
-	return err
-}
-
-// removeOldDataDir removes a replaced data directory, and the tablespace and WAL directories that
-// only it uses.
-func (j *job) removeOldDataDir(old string) error {
-	err := checkForMounts(old, isAnyPath)
-	if err != nil {
-		return err
-	}
-	siblings, err := os.ReadDir(filepath.Dir(j.data))
-	if err != nil {
-		return err
-	}
-	var inUse []string // by the current data directory, or by one that is kept
-	for _, e := range siblings {
-		if path := filepath.Join(filepath.Dir(j.data), e.Name()); e.IsDir() && path != old {
-			inUse = append(inUse, j.listSymlinkedDirs(path)...)
-		}
-	}
-	major, _ := readMajorVersion(old) // 0 matches no tablespace
-	for _, dir := range j.listSymlinkedDirs(old) {
-		if containsDir(inUse, dir) || j.leader.hasLocalTablespaceIn(dir) {
-			continue
-		}
-		// The directory may also hold newer base backups, and other servers' files.
-		entries, _ := os.ReadDir(dir) // it may no longer exist
-		for _, e := range entries {
-			if isServersEntry(e.Name(), major) {
-				err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
-			}
-		}
-		if copyDirName.MatchString(filepath.Base(dir)) {
-			_ = syscall.Rmdir(dir) // fails unless it is empty
-		}
-	}
-	return errors.Join(err, os.RemoveAll(old))
 }

@@ -49,7 +49,8 @@
 //	guard.go        crash recovery; keeping a half-changed server from starting
 //	slot.go         the replication slot on the leader
 //	backup.go       pg_basebackup
-//	directories.go  where a copy goes; removing old data directories
+//	directories.go  where a copy goes
+//	old_data.go     keeping and removing old data directories
 //	links.go        tablespace and WAL directories, and whose data they hold
 //	mounts.go       volumes inside the data directory
 //	space.go        disk space for a base backup

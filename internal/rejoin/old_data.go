@@ -1,0 +1,107 @@
+package rejoin
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+)
+
+// pruneOldDataDirs removes the replaced data directories, except for the given number of newest
+// ones. With the KeepAll option it removes nothing.
+func (j *job) pruneOldDataDirs(keep int) error {
+	if j.KeepAll {
+		return nil
+	}
+	entries, err := os.ReadDir(filepath.Dir(j.data))
+	if err != nil {
+		return err
+	}
+	var all []string
+	for _, e := range entries {
+		if base := filepath.Base(j.data); e.IsDir() && oldDataDirSuffix.ReplaceAllString(e.Name(), "") == base && e.Name() != base {
+			all = append(all, filepath.Join(filepath.Dir(j.data), e.Name()))
+		}
+	}
+	slices.Sort(all)
+	for _, old := range all[:max(len(all)-keep, 0)] {
+		j.Log.Warn("removing an old data directory", "directory", old)
+		err = errors.Join(err, j.removeOldDataDir(old))
+	}
+	return err
+}
+
+// removeOldDataDir removes a replaced data directory, and the tablespace and WAL directories that
+// only it uses.
+func (j *job) removeOldDataDir(old string) error {
+	err := checkForMounts(old, isAnyPath)
+	if err != nil {
+		return err
+	}
+	unshared, err := j.listUnsharedDirs(old)
+	if err != nil {
+		return err
+	}
+	major, _ := readMajorVersion(old) // 0 matches no tablespace
+	for _, dir := range unshared {
+		// The directory may also hold newer base backups, and other servers' files.
+		entries, _ := os.ReadDir(dir) // it may no longer exist
+		for _, e := range entries {
+			if isServersEntry(e.Name(), major) {
+				err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+			}
+		}
+		if copyDirName.MatchString(filepath.Base(dir)) {
+			_ = syscall.Rmdir(dir) // fails unless it is empty
+		}
+	}
+	return errors.Join(err, os.RemoveAll(old))
+}
+
+// listUnsharedDirs returns the tablespace and WAL directories that only the given replaced data directory uses.
+func (j *job) listUnsharedDirs(old string) ([]string, error) {
+	siblings, err := os.ReadDir(filepath.Dir(j.data))
+	if err != nil {
+		return nil, err
+	}
+	var inUse []string // by the current data directory, or by one that is kept
+	for _, e := range siblings {
+		if path := filepath.Join(filepath.Dir(j.data), e.Name()); e.IsDir() && path != old {
+			inUse = append(inUse, j.listSymlinkedDirs(path)...)
+		}
+	}
+	isShared := func(dir string) bool { return containsDir(inUse, dir) || j.leader.hasLocalTablespaceIn(dir) }
+	return slices.DeleteFunc(j.listSymlinkedDirs(old), isShared), nil
+}
+
+// moveOldTablespaces frees the locations of a kept data directory's tablespaces. The replay of CREATE TABLESPACE
+// accepts a location that has files, and a new table would then show the rows of a lost one with the same number.
+func (j *job) moveOldTablespaces(old, timestamp string) error {
+	unshared, err := j.listUnsharedDirs(old)
+	links, _ := os.ReadDir(filepath.Join(old, "pg_tblspc")) // a damaged data directory may lack it
+	for _, e := range links {
+		link := filepath.Join(old, "pg_tblspc", e.Name())
+		dir, _ := readLink(link) // empty for a tablespace in place
+		if slices.Contains(unshared, dir) && j.holdsServerData(dir) && !copyDirName.MatchString(filepath.Base(dir)) && !leadsThrough(dir, old) {
+			err = errors.Join(err, j.moveTablespace(link, dir, filepath.Join(dir, "replaced-"+timestamp)))
+		}
+	}
+	return err
+}
+
+func (j *job) moveTablespace(link, from, to string) error {
+	entries, err := os.ReadDir(from)
+	if err == nil {
+		_, err = j.createNewDirs([]string{to})
+	}
+	for _, e := range entries {
+		if err == nil && tablespaceEntry.MatchString(e.Name()) && isServersEntry(e.Name(), j.major) {
+			err = os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name()))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(link), os.Symlink(to, link), j.sync(to), j.sync(from), j.sync(filepath.Dir(link)))
+}

@@ -1,0 +1,39 @@
+package rejoin
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+func TestKeptDataDirFreesTheLocationsOfItsTablespaces(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	location := old.DataDir() + "-space"
+	must(t, old.Command("mkdir", "-p", location+"/PG_9.6_1").Run()) // another version's directory rules out a rewind
+	query(t, old, "CREATE TABLESPACE space LOCATION '"+location+"'")
+	query(t, old, "CREATE TABLE lost TABLESPACE space AS SELECT 1 AS k")
+	file := query(t, old, "SELECT pg_relation_filepath('lost')")
+	must(t, old.Stop(pgcluster.Fast))
+
+	r := u.newRejoin(old, leader)
+	u.rejoin(r, old, leader, "keeping the old data directory")
+	if left := mustValue(filepath.Glob(location + "/PG_*")); len(left) != 1 || filepath.Base(left[0]) != "PG_9.6_1" {
+		t.Errorf("the location has %v", left)
+	}
+	kept := mustValue(filepath.Glob(old.DataDir() + ".*" + oldDataDirMark))[0]
+	if st, err := os.Stat(filepath.Join(kept, file)); err != nil || st.Size() == 0 {
+		t.Errorf("the kept directory has lost its table: %v", err)
+	}
+
+	j := &job{localServer: mustValue(r.findDataDir()), leader: new(leaderConn)}
+	must(t, j.removeOldDataDir(kept))
+	if left := mustValue(os.ReadDir(location)); len(left) != 1 {
+		t.Errorf("after the kept directory is removed, the location has %v", left)
+	}
+}
