@@ -127,9 +127,13 @@ func (c *stateMachine) knownDeadServers() []DeadServer {
 	if c.isCoordinator() {
 		return c.state.Dead
 	}
+	return c.mergeDeadServers(c.state.Dead)
+}
+
+func (c *stateMachine) mergeDeadServers(replicated []DeadServer) []DeadServer {
 	all := slices.Clone(c.client.dead)
 	if _, votes := c.knownVoters()[c.self.number]; votes {
-		for _, d := range c.state.Dead {
+		for _, d := range replicated {
 			if !slices.ContainsFunc(all, func(o DeadServer) bool { return o.Address == d.Address }) {
 				all = append(all, d)
 			}

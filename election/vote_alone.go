@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"go.etcd.io/raft/v3"
@@ -15,18 +16,24 @@ import (
 // voters can rejoin only with an empty data directory. The operator must ensure that they do not
 // return with their old data.
 func (n *Node) VoteAlone(ctx context.Context) error {
+	return n.VoteAloneIf(ctx, func(Decree, []DeadServer) error { return nil })
+}
+
+// VoteAloneIf is like VoteAlone, but changes nothing if check fails for the state that the proxy would keep.
+// That function must not block.
+func (n *Node) VoteAloneIf(ctx context.Context, check func(Decree, []DeadServer) error) error {
 	if n.options.Bind == "" {
 		return errors.New("this proxy is standalone")
 	}
 	var refused error
 	err := n.submitAndWait(ctx, func(c *stateMachine) requestID {
-		refused = c.becomeOnlyVoter()
+		refused = c.becomeOnlyVoter(check)
 		return c.newCompletedRequest()
 	})
 	return errors.Join(refused, err)
 }
 
-func (c *stateMachine) becomeOnlyVoter() error {
+func (c *stateMachine) becomeOnlyVoter(check func(Decree, []DeadServer) error) error {
 	present, absent := c.splitVotersByLiveness()
 	switch id := c.coordinatorID(); {
 	case c.diskFailure != nil:
@@ -39,16 +46,23 @@ func (c *stateMachine) becomeOnlyVoter() error {
 		return fmt.Errorf("a majority of the voters is present (%s) and will elect a coordinator", strings.Join(present, ", "))
 	case c.findMemberOfOtherCluster() != "":
 		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then run lsnproxy voter add %s", c.findMemberOfOtherCluster(), c.self.id)
+	case len(c.knownVoters()) == 0 && slices.ContainsFunc(sortedPeers(c.members), func(p peer) bool { return !p.gone && p.cluster == c.self.cluster }):
+		return errors.New("this proxy has restarted without a vote, so it has no state: run the command on another proxy, or stop the others if none has any")
 	case c.pickProxyForQuorumRecovery(present) != c.self.id:
 		return fmt.Errorf("%s is a voter and has more complete state: run the command on that proxy", c.pickProxyForQuorumRecovery(present))
 	}
-	c.applyRestOfLog()
-	r := c.state
+	r := c.applyRestOfLog(c.state)
+	if _, votes := c.knownVoters()[c.self.number]; !votes {
+		r.Maintenance = c.notice.maintenance
+	}
 	r.Voters = map[uint64]string{c.self.number: c.self.id}
 	r.Hold = max(r.Hold, c.hold)
-	r.SyncSet, r.Dead = storedSyncSet{}, c.knownDeadServers() // the lost voters may have had a newer synchronous set
+	r.SyncSet, r.Dead = storedSyncSet{}, c.mergeDeadServers(r.Dead) // the lost voters may have had a newer synchronous set
 	if d := c.client.decree; d.Epoch > r.Decree.Epoch || d.Epoch == r.Decree.Epoch && d.Leader != r.Decree.Leader {
 		r.Decree = d // this proxy has learned of a newer leader record from the coordinator, outside Raft
+	}
+	if err := check(r.Decree, r.Dead); err != nil {
+		return err
 	}
 	c.failRequests(ErrUnknown)
 	c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
@@ -57,20 +71,21 @@ func (c *stateMachine) becomeOnlyVoter() error {
 	return nil
 }
 
-// applyRestOfLog applies the commands that this proxy has stored, but does not know to be committed. After a restart those
-// can be all of a term's, and the lost voters may have acted on any of them. The caller must replace the Raft log.
-func (c *stateMachine) applyRestOfLog() {
+// applyRestOfLog applies to r the commands that this proxy has stored, but does not know to be committed. After a restart those
+// can be all of a term's, and the lost voters may have acted on any of them.
+func (c *stateMachine) applyRestOfLog(r replicatedState) replicatedState {
 	last, err := c.storage.LastIndex()
 	if must(err); last <= c.applied {
-		return
+		return r
 	}
 	entries, err := c.storage.Entries(c.applied+1, last+1, math.MaxUint64)
 	must(err)
 	for _, e := range entries {
 		if d, err := decodeEntry(e); err == nil && d.change == nil {
-			_ = c.state.apply(d.command) // a command that fails changes nothing
+			_ = r.apply(d.command) // a command that fails changes nothing
 		}
 	}
+	return r
 }
 
 // pickProxyForQuorumRecovery returns the ID of the proxy that the operator should make the only voter after

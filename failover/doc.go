@@ -59,6 +59,7 @@
 //	sync_stored.go  the synchronous set that outlives a restart of all proxies
 //	dead.go         servers that an operator has declared dead
 //	unchecked.go    a former leader that may have crashed before its first checkpoint
+//	outdated_record.go  a proxy that has missed a leader change, and is to vote alone
 //	leftover_slots.go  the unused replication slots of a former leader
 //	promote.go      promoting, publishing and routine upkeep
 //	target_restored.go  a target that has lost WAL since it was chosen

@@ -344,15 +344,23 @@ func (r *Runner) setPollingRate(s Step) {
 	}
 }
 
+func decodeDecree(record election.Decree) (Decree, error) {
+	d := Decree{Epoch: record.Epoch, System: record.SystemID, Leader: record.Leader, Timeline: record.Timeline}
+	if len(record.Plan) > 0 {
+		d.Change = new(Change)
+		if err := json.Unmarshal(record.Plan, d.Change); err != nil {
+			return d, fmt.Errorf("could not decode the plan in the decree: %w", err)
+		}
+	}
+	return d, nil
+}
+
 // buildPlannerInput collects the leader record, the node states and the proxies' reports from which the
 // next action is planned.
 func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
-	d := Decree{Epoch: state.Decree.Epoch, System: state.Decree.SystemID, Leader: state.Decree.Leader, Timeline: state.Decree.Timeline}
-	if len(state.Decree.Plan) > 0 {
-		d.Change = new(Change)
-		if err := json.Unmarshal(state.Decree.Plan, d.Change); err != nil {
-			return nil, fmt.Errorf("could not decode the plan in the decree: %w", err)
-		}
+	d, err := decodeDecree(state.Decree)
+	if err != nil {
+		return nil, err
 	}
 	now := topology.Now()
 	if r.epoch != d.Epoch {

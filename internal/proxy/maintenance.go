@@ -56,7 +56,10 @@ func (p *Proxy) becomeOnlyVoter(ctx context.Context) error {
 	if err := p.checkVotersCanChange(); err != nil {
 		return err
 	}
-	return p.election.VoteAlone(ctx)
+	if p.failover == nil {
+		return p.election.VoteAlone(ctx)
+	}
+	return p.election.VoteAloneIf(ctx, p.failover.CheckLeaderRecord)
 }
 
 func (p *Proxy) checkVotersCanChange() error {
