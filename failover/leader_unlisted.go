@@ -26,8 +26,8 @@ func (in *Input) planUnlistedLeader() Step {
 		}
 	}
 	switch {
-	case in.hasUncheckedNode():
-		return Step{Phase: Choose, Why: reasonNotChecked}
+	case in.awaitsFirstHealthCheck():
+		return Step{Phase: Choose, Why: reasonNoHealthCheck}
 	case len(claimants) == 1 && in.isLeaderElsewhere(&claimants[0], d.Leader, d.Timeline):
 		// It may be another server, so all proxies stop writing before it is recorded.
 		return in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)

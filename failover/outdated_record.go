@@ -32,8 +32,8 @@ func (in *Input) explainOutdatedRecord() string {
 	switch {
 	case in.Mode != Promote || d.Timeline == 0: // the leader is then found from the servers
 		return ""
-	case in.hasUncheckedNode():
-		return reasonNotChecked + ": try again"
+	case in.awaitsFirstHealthCheck():
+		return reasonNoHealthCheck + ": try again"
 	}
 	newest := d.Timeline
 	if c := d.Change; c != nil && c.Phase == Promotion {

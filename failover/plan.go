@@ -336,7 +336,7 @@ func (in *Input) adoptExistingLeader() Step {
 	}
 	leader, why := in.findSoleLeader()
 	if leader == nil {
-		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
+		return Step{Phase: Choose, Blocked: why != reasonNoHealthCheck, Why: why}
 	}
 	if older := in.findOlderLeaderInUse(leader); older != nil {
 		if !in.wasLeaderBeforeRestart(older) || !in.hasStreamingFollowerOn(older.Timeline) {
@@ -351,9 +351,9 @@ func (in *Input) adoptExistingLeader() Step {
 	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, nil, "leader found on timeline %d", leader.Timeline)
 }
 
-const reasonNotChecked = "waiting for the first health check of every node"
+const reasonNoHealthCheck = "waiting for the first health check of every node"
 
-func (in *Input) hasUncheckedNode() bool {
+func (in *Input) awaitsFirstHealthCheck() bool {
 	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Seen == 0 && n.Failed == "" })
 }
 
@@ -369,8 +369,8 @@ func (in *Input) newestRecordedTimeline() uint32 {
 // findSoleLeader returns the only node that is a leader on the newest timeline, or else nil and the
 // reason.
 func (in *Input) findSoleLeader() (*Node, string) {
-	if in.hasUncheckedNode() {
-		return nil, reasonNotChecked
+	if in.awaitsFirstHealthCheck() {
+		return nil, reasonNoHealthCheck
 	}
 	newest := in.newestRecordedTimeline()
 	for i := range in.Nodes {

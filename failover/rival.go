@@ -181,7 +181,7 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	switch {
 	case leader == nil || rival.Timeline == d.Timeline:
 		return false
-	case in.hasUncheckedNode(), leader.Seen == 0 && !in.isLeaderUnreachable(): // this proxy has just started
+	case in.awaitsFirstHealthCheck(), leader.Seen == 0 && !in.isLeaderUnreachable(): // this proxy has just started
 		return true
 	case leader.Follower || leader.Timeline != d.Timeline:
 		return false

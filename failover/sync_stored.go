@@ -195,7 +195,7 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 	if in.Mode != Promote || in.Decree.Epoch != 0 || timeline == 0 {
 		return Step{}, false
 	}
-	if in.hasUncheckedNode() {
+	if in.awaitsFirstHealthCheck() {
 		return Step{}, false
 	}
 	leader := cmp.Or(in.nodeAt(in.Stored.Leader), &Node{Address: in.Stored.Leader}) // it may have left the nodes
