@@ -21,7 +21,10 @@ const maxCheckpointWait = 40 * time.Second
 // request. It fails if the leader or the target applies no settings: the switchover could then neither be
 // completed nor undone. It sets wish.To to the target that it has checked.
 func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
-	in := r.agents.latestInput()
+	in, err := r.awaitRestartedLeader(ctx)
+	if err != nil {
+		return err
+	}
 	if in == nil || in.Mode != Promote || in.Decree.Change != nil || !r.decider.State().Coordinates {
 		return nil
 	}
@@ -55,6 +58,32 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 		r.checkpointBeforeShutdown(ctx, leader)
 	}
 	return nil
+}
+
+// awaitRestartedLeader returns the latest input of the plan, after a wait of at most Timeout. Clients can write to a
+// restarted leader before these health checks have seen it, or its followers, again.
+func (r *Runner) awaitRestartedLeader(ctx context.Context) (*Input, error) {
+	first := r.agents.latestInput()
+	in := first
+	for begun := time.Now(); in != nil && in.mayLeaderBeReturning() && ctx.Err() == nil && time.Since(begun) < r.o.Timeout; {
+		time.Sleep(fastInterval)
+		if in = r.agents.latestInput(); in.Decree.Epoch != first.Decree.Epoch {
+			return nil, errors.New("a leader change has begun meanwhile")
+		}
+	}
+	return in, nil
+}
+
+// mayLeaderBeReturning reports whether the leader has just failed a health check, or has just recovered and has no follower yet.
+func (in *Input) mayLeaderBeReturning() bool {
+	n := in.nodeAt(in.Decree.Leader)
+	switch {
+	case n == nil || in.Mode != Promote:
+		return false
+	case !n.isReachable():
+		return in.Now.Since(max(n.Answered, n.Resumed)) < in.Timeout
+	}
+	return n.Recovered != 0 && in.Now.Since(n.Recovered) < in.Timeout && !in.hasStreamingFollowerOn(in.Decree.Timeline)
 }
 
 // maxReloadWait is how long a server has to reload before a switchover. PostgreSQL does not report that it refuses.
