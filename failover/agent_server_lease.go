@@ -27,7 +27,37 @@ func (r *Runner) grantLeaseOnServer(ctx context.Context, conn *pgx.Conn, n *Node
 		return nil
 	}
 	// The server's clock was read before the decision, so the lease counts from before it was granted.
-	_, err := conn.Exec(ctx, "SELECT set_config('application_name', $1, false)", agentproto.FormatServerLease(n.Clock, length))
+	return setApplicationName(ctx, conn, agentproto.FormatServerLease(n.Clock, length))
+}
+
+// grantLeaseOnFollower publishes the leader's lease on the follower n, which has just been checked over
+// conn, if the proofs of the leader's agent may be all that prevents a failover.
+func (r *Runner) grantLeaseOnFollower(ctx context.Context, conn *pgx.Conn, n *Node) error {
+	in := r.agents.latestInput()
+	if in == nil || !r.decider.State().Coordinates || !in.isLeaderKeptByItsMessages() || !r.agents.isSilent(in.Decree.Leader, in.Timeout) {
+		return nil
+	}
+	if found, err := hasAgentSession(ctx, conn); !found {
+		return err
+	}
+	leader := in.nodeAt(in.Decree.Leader)
+	length := r.decideLeaseOnServer(leader)
+	if length == 0 {
+		return nil
+	}
+	return setApplicationName(ctx, conn, agentproto.FormatFollowerLease(leader.Identity.Run, n.Clock, length))
+}
+
+// isLeaderKeptByItsMessages reports whether the voters have lost the leader, but a follower still hears from
+// it. The second Timeout excludes a leader that has just failed, whose failover a lease would delay.
+func (in *Input) isLeaderKeptByItsMessages() bool {
+	n := in.nodeAt(in.Decree.Leader)
+	return n != nil && n.Seen != 0 && !n.Follower && in.isLeaderUnreachable() && in.timeFailedForMajority() >= 2*in.Timeout &&
+		in.followerInContactWithLeader() != nil
+}
+
+func setApplicationName(ctx context.Context, conn *pgx.Conn, name string) error {
+	_, err := conn.Exec(ctx, "SELECT set_config('application_name', $1, false)", name)
 	return err
 }
 
@@ -62,14 +92,18 @@ func (a *agentRegistry) isSilent(address string, limit time.Duration) bool {
 // detectAgentSession records and returns whether an agent has a session on the server. It finds an
 // agent that cannot reach this proxy.
 func (a *agentRegistry) detectAgentSession(ctx context.Context, conn *pgx.Conn, address string) (found bool, err error) {
-	err = conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
- WHERE application_name = $1 AND `+agentproto.AgentRoleCondition+`)`, agentproto.ApplicationName).Scan(&found)
-	if found {
+	if found, err = hasAgentSession(ctx, conn); found {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		record := a.records[address]
 		record.seenOnServer = topology.Now()
 		a.records[address] = record
 	}
+	return found, err
+}
+
+func hasAgentSession(ctx context.Context, conn *pgx.Conn) (found bool, err error) {
+	err = conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
+ WHERE application_name = $1 AND `+agentproto.AgentRoleCondition+`)`, agentproto.ApplicationName).Scan(&found)
 	return found, err
 }

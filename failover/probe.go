@@ -451,6 +451,9 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	}
 	p.recordHealthCheck(n)
 	if n.Follower {
+		if err := p.r.grantLeaseOnFollower(ctx, conn, &n); conn.IsClosed() {
+			return err
+		}
 		return nil
 	}
 	if err := p.r.grantLeaseOnServer(ctx, conn, &n); conn.IsClosed() {

@@ -28,6 +28,7 @@
 //	fence.go    the fence goroutine, and signaling the server's processes
 //	process.go  finding the server's processes
 //	proof.go    renewing the lease without a coordinator
+//	server_lease.go  reading a lease that the coordinator publishes on a server
 //	plan.go     choosing the next repair; plan_guard.go decides when a leader has its guard
 //	repair.go   carrying out repairs
 //	start.go    checking that a start as a follower discards no commit

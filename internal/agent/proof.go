@@ -28,7 +28,13 @@ type prover struct {
 func (a *agent) runProver(ctx context.Context) {
 	p := prover{a, map[string]*pgx.Conn{}}
 	defer p.closeConns()
-	lastResult := ""
+	lastResult, turn := "", 0
+	report := func(result string, details ...any) {
+		if result != lastResult && ctx.Err() == nil {
+			a.Log.Warn(result, details...)
+		}
+		lastResult = result
+	}
 	for ctx.Err() == nil {
 		begun := time.Now()
 		s, _ := a.snapshot()
@@ -38,61 +44,21 @@ func (a *agent) runProver(ctx context.Context) {
 			sleep(ctx, s.pollInterval(), nil)
 			continue
 		}
-		length := agentproto.ProofLease(s.timeout)
-		result := "no coordinator answers, but the server remains the leader because all other nodes receive its WAL"
-		var details []any
-		if err := p.proveLeadership(ctx, &s, length/2); err == nil {
-			a.update(func(s *state) bool { s.extendLease(begun, length); return false })
-		} else {
-			result = "no coordinator answers, and not all other nodes are known to receive this server's WAL"
-			details = []any{"error", err}
-		}
-		if result != lastResult && ctx.Err() == nil {
-			a.Log.Warn(result, details...)
-		}
-		lastResult = result
-		sleep(ctx, time.Until(begun.Add(s.pollInterval())), nil)
-	}
-}
-
-// runServerLeaseReader renews the lease from the one that the coordinator publishes on the server.
-func (a *agent) runServerLeaseReader(ctx context.Context) {
-	p := prover{a, map[string]*pgx.Conn{}}
-	defer p.closeConns()
-	for ctx.Err() == nil {
-		begun := time.Now()
-		s, changed := a.snapshot()
-		if !s.needsServerLease(begun) {
-			p.closeConns()
-			sleep(ctx, s.pollInterval(), changed)
+		// One node is asked in each round, because each question delays the proof.
+		if len(s.others) > 0 && p.renewFromFollower(ctx, &s, s.others[turn%len(s.others)]) {
+			report("the coordinator cannot reach the server, and renews its lease through a follower")
+			sleep(ctx, s.pollInterval(), nil)
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
-		isAgentRole := true
-		err := p.useConn(limited, a.Node, "", func(conn *pgx.Conn) error {
-			var age, length int64
-			err := conn.QueryRow(limited, agentproto.ServerLeaseQuery).Scan(&age, &length)
-			// A negative age means that the server's clock was set back. An expired lease does not show that this agent can get one.
-			if err == nil && age >= 0 && age < length {
-				a.update(func(s *state) bool {
-					s.recordServerLease(begun.Add(-time.Duration(age)*time.Microsecond), time.Duration(length)*time.Microsecond)
-					return false
-				})
-			}
-			if errors.Is(err, pgx.ErrNoRows) || err == nil && age > length/2 { // the coordinator does not renew it
-				return conn.QueryRow(limited, "SELECT "+agentproto.AgentRoleCondition+" FROM pg_roles WHERE rolname = session_user").Scan(&isAgentRole)
-			}
-			return err
-		})
-		cancel()
-		// A successful read does not clear this, because the coordinator has yet to notice the session.
-		if err != nil || !isAgentRole {
-			a.update(func(s *state) bool { s.unreadableAt = time.Now(); return false })
+		turn, begun = turn+1, time.Now()
+		length := agentproto.ProofLease(s.timeout)
+		if err := p.proveLeadership(ctx, &s, length/2); err == nil {
+			a.update(func(s *state) bool { s.extendLease(begun, length); return false })
+			report("no coordinator answers, but the server remains the leader because all other nodes receive its WAL")
+		} else {
+			report("no coordinator answers, and not all other nodes are known to receive this server's WAL", "error", err)
 		}
-		if err != nil { // the prover logs the same errors
-			sleep(ctx, s.pollInterval(), nil)
-		}
-		sleep(ctx, s.pollInterval()/2, nil)
+		sleep(ctx, time.Until(begun.Add(s.pollInterval())), nil)
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 )
 
 // A coordinator that gets no requests from the leader's agent publishes the lease as the
-// application_name of its own session on that server.
+// application_name of its own session on that server, or on the followers if it cannot reach the leader.
 
 // FormatServerLease returns the application_name for a lease that began when the server's clock
 // showed the given time, in Unix microseconds.
@@ -14,11 +14,27 @@ func FormatServerLease(clock int64, length time.Duration) string {
 	return fmt.Sprintf("lsnproxy-failover lease %d %d", clock, length.Microseconds())
 }
 
-// ServerLeaseQuery returns the age and the length of the newest such lease, in microseconds, or no
-// row. Any role can choose its application_name, so only those count that could run a failover.
+// FormatFollowerLease is like FormatServerLease for a lease that is published on a follower. Its holder
+// is the server whose postmaster started at the given time, in Unix microseconds.
+func FormatFollowerLease(holder, clock int64, length time.Duration) string {
+	return fmt.Sprintf("lsnproxy-failover to %d %d %d", holder, clock, length.Microseconds())
+}
+
+// LeaseHolderQuery returns the value that names a server in FormatFollowerLease.
+const LeaseHolderQuery = "SELECT (EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000)::bigint"
+
+// ServerLeaseQuery returns the age and the length of the server's newest lease, in microseconds, or no row.
+var ServerLeaseQuery = fmt.Sprintf(leaseQuery, "lease")
+
+// FollowerLeaseQuery returns the same query for a lease from FormatFollowerLease.
+func FollowerLeaseQuery(holder int64) string {
+	return fmt.Sprintf(leaseQuery, fmt.Sprint("to ", holder))
+}
+
+// Any role can choose its application_name, so only those count that could run a failover.
 // pg_shdepend shows a grant on pg_promote in that session's database, which need not be the agent's.
-const ServerLeaseQuery = `SELECT (EXTRACT(EPOCH FROM clock_timestamp()) * 1000000)::bigint - lease[1]::bigint, lease[2]::bigint
- FROM (SELECT regexp_match(application_name, '^lsnproxy-failover lease (\d{1,18}) (\d{1,12})$') AS lease
+const leaseQuery = `SELECT (EXTRACT(EPOCH FROM clock_timestamp()) * 1000000)::bigint - lease[1]::bigint, lease[2]::bigint
+ FROM (SELECT regexp_match(application_name, '^lsnproxy-failover %s (\d{1,18}) (\d{1,12})$') AS lease
   FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
   WHERE r.rolreplication OR has_function_privilege(r.oid, 'pg_promote(boolean, integer)', 'EXECUTE')
    OR EXISTS (SELECT FROM pg_shdepend WHERE dbid = datid AND classid = 'pg_proc'::regclass

@@ -28,11 +28,12 @@ type host struct {
 	proxy, agent *service   // nil if the host has none
 	fillers      []string   // the files that fill its disks
 
-	clientsCut atomic.Bool // clients do not reach the proxy
-	oldRelease atomic.Bool // the proxy is the binary of -old
-	isRival    atomic.Bool // a mistake may have made the server writable; it does not count as a leader
-	server     atomic.Pointer[serverState]
-	status     atomic.Pointer[proxyState]
+	clientsCut   atomic.Bool // clients do not reach the proxy
+	oldRelease   atomic.Bool // the proxy is the binary of -old
+	isRival      atomic.Bool // a mistake may have made the server writable; it does not count as a leader
+	directPaused atomic.Bool // the direct clients write nothing
+	server       atomic.Pointer[serverState]
+	status       atomic.Pointer[proxyState]
 }
 
 func (h *host) String() string { return fmt.Sprint("host ", h.id) }

@@ -74,6 +74,7 @@ var scenes = []scene{
 	{name: "two-cuts", about: "The leader's host is cut off and returns. Then the next leader's host is cut off.", run: twoCuts, coordinator: withFollower, comparable: true},
 	{name: "follower-gone", about: "A follower's host is cut off during reads.", run: followerGone, coordinator: withLeader, comparable: true},
 	{name: "leader-cut-from-proxies", about: "No proxy reaches the leader, but its followers do.", run: leaderCutFromProxies},
+	{name: "idle-leader-cut-from-proxies", about: "The same without direct clients, and its agent reaches no proxy.", run: idleLeaderCutFromProxies, needsAgents: true},
 	{name: "leader-cut-from-followers", about: "No follower reaches the leader, but the proxies do.", run: leaderCutFromFollowers},
 	{name: "followers-apart", about: "The followers' hosts reach the leader's host, but not each other.", run: followersApart, coordinator: withFollower},
 	{name: "only-coordinator-sees-leader", about: "The leader's port is closed to other hosts.", run: onlyCoordinatorSeesLeader, coordinator: withLeader},
@@ -201,6 +202,18 @@ func leaderCutFromProxies(l *lab) {
 	l.cutFromProxies(l.h1)
 	l.holdFault(greenWhileBlockedLimit + 2*time.Second)
 	l.requireWritesOrNotReady(l.hosts...)
+}
+
+func idleLeaderCutFromProxies(l *lab) {
+	l.h1.directPaused.Store(true)
+	l.beginFault("the server and the agent on host 1 lose all proxies")
+	l.cutFromProxies(l.h1)
+	for _, h := range l.hosts {
+		l.drop(l.h1, h, fmt.Sprint("tcp dport ", httpPort, " ip dscp cs1"))
+	}
+	l.requireNewLeader(l.h1)
+	l.h1.directPaused.Store(false) // they find out whether the server is fenced
+	l.requireWrites(2*failoverLimit, l.h2, l.h3)
 }
 
 func leaderCutFromFollowers(l *lab) {

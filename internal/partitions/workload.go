@@ -251,6 +251,9 @@ func (w *workload) startDirectWriters(h *host) {
 		}
 	}
 	write := func(s *session) {
+		if h.directPaused.Load() {
+			return
+		}
 		if w.perform(op{kind: directWrite, host: h.id}, s, sql, decode).outcome != succeeded && s.connected() && s.conn.TxStatus() != 'I' {
 			_, _ = s.query(w.ctx, "ROLLBACK") // if this fails, the next write does too
 		}
