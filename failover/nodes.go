@@ -8,6 +8,14 @@ import (
 // allProbes returns the probes of all nodes. The caller must not modify the slice.
 func (r *Runner) allProbes() []*probe { return *r.probes.Load() }
 
+// snapshotNodes returns the state of all nodes, with one entry for each address.
+func (r *Runner) snapshotNodes() (nodes []Node) {
+	for _, p := range r.allProbes() {
+		nodes = append(nodes, p.snapshot())
+	}
+	return nodes
+}
+
 // startProbe starts the probe's goroutines. They run until the node is removed or the Runner is
 // closed.
 func (r *Runner) startProbe(p *probe) {

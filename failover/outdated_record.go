@@ -15,10 +15,7 @@ func (r *Runner) CheckLeaderRecord(record election.Decree, dead []election.DeadS
 	if err != nil {
 		return err
 	}
-	in := Input{Settings: r.o.Settings, Decree: d}
-	for _, p := range r.allProbes() {
-		in.Nodes = append(in.Nodes, p.snapshot())
-	}
+	in := Input{Settings: r.o.Settings, Decree: d, Nodes: r.snapshotNodes()}
 	in.loadServerRecords(&election.State{Dead: dead})
 	if why := in.explainOutdatedRecord(); why != "" {
 		return errors.New(why)

@@ -474,10 +474,7 @@ func isOwnAddress(host, serverIP string) bool {
 func (p *probe) recordHealthCheck(n Node) {
 	var others []Node
 	if !n.Follower {
-		for _, o := range p.r.allProbes() {
-			others = append(others, o.snapshot())
-		}
-		others = (&Decree{Leader: p.address}).dedupNodes(others)
+		others = (&Decree{Leader: p.address}).dedupNodes(p.r.snapshotNodes())
 		p.r.standbyMissing.Store(p.r.o.Sync && slices.ContainsFunc(others, func(o Node) bool { return o.Address != p.address && !o.Streaming }))
 	}
 	p.mu.Lock()

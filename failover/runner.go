@@ -391,10 +391,7 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 		r.windowSeen = now
 	}
 	in.windowSeen = r.windowSeen
-	for _, p := range r.allProbes() {
-		in.Nodes = append(in.Nodes, p.snapshot())
-	}
-	in.Nodes = d.dedupNodes(in.Nodes)
+	in.Nodes = d.dedupNodes(r.snapshotNodes())
 	r.assignPriorities(in.Nodes)
 	in.History, in.FenceHook, in.Requests = state.Failovers, r.pollFenceHook(&d, state.Coordinates), r.trackPromotionRequests(state, &d)
 	in.loadServerRecords(state)
