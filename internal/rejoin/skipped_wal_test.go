@@ -45,7 +45,8 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			t.Parallel()
 			u := newUnattended(t, 2, map[string]string{"checkpoint_timeout": "1h", "autovacuum": "off"})
 			n, next := u.promoteWithoutCheckpoint()
-			must(t, n.WriteFile("standby.signal", mustValue(json.Marshal(PromotionRecord{NoCheckpointOn: 2}))))
+			record := mustValue(json.Marshal(PromotionRecord{NoCheckpointOn: 2}))
+			must(t, n.WriteFile("standby.signal", record))
 			if c.atBoundary {
 				end := query(t, n, "SELECT pg_switch_wal()")
 				eventually(t, "the switch is replayed", func() bool {
@@ -71,6 +72,13 @@ func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
 			if err := r.CheckStart(soon(t), 2, branch); errors.Is(err, errMaySkipOwnWAL) != c.diverges {
 				t.Errorf("before the start: %v", err)
 			}
+			must(t, n.WriteFile("standby.signal", nil))
+			r.LedTimeline = 2
+			if err := r.CheckStart(soon(t), 2, branch); errors.Is(err, errMaySkipOwnWAL) != c.diverges {
+				t.Errorf("before the start, without the record: %v", err)
+			}
+			r.LedTimeline = 0
+			must(t, n.WriteFile("standby.signal", record))
 			if mustValue(r.CheckSkippedWAL(soon(t))) != HasNotFollowed {
 				t.Error("the server has skipped its WAL before its start")
 			}
