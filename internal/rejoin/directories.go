@@ -83,7 +83,7 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 
 // hasLocalTablespaceIn reports whether the leader runs on this host and has a tablespace in dir.
 func (s *leaderConn) hasLocalTablespaceIn(dir string) bool {
-	return s.sameHost && slices.Contains(s.tablespaceDirs, dir)
+	return s.sameHost && (slices.Contains(s.tablespaceDirs, dir) || containsDir(s.tablespaceDirs, dir))
 }
 
 // prepareNewTablespaces creates directories for the tablespaces that the leader has and the local

@@ -52,6 +52,7 @@
 //	directories.go  where a copy goes
 //	old_data.go     keeping and removing old data directories
 //	links.go        tablespace and WAL directories, and whose data they hold
+//	other_servers.go  running servers that use the same directories
 //	mounts.go       volumes inside the data directory
 //	space.go        disk space for a base backup
 //	files.go        local files and postgresql.auto.conf

@@ -148,13 +148,21 @@ func (j *job) checkNewTablespacesAreFree(tablespaces []tablespace) error {
 
 // listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
 func (h *localServer) listSymlinkedDirs(data string) (all []string) {
-	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
-	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
+	for _, link := range listLinks(data) {
 		if dir, err := readLink(link); err == nil {
 			all = append(all, dir)
 		}
 	}
 	return all
+}
+
+// listLinks returns the entries of a data directory that may be links to a tablespace or to the WAL.
+func listLinks(data string) (links []string) {
+	entries, _ := os.ReadDir(filepath.Join(data, "pg_tblspc")) // a damaged data directory may lack it
+	for _, e := range entries {
+		links = append(links, filepath.Join(data, "pg_tblspc", e.Name()))
+	}
+	return append(links, filepath.Join(data, "pg_wal"))
 }
 
 // readLink is like os.Readlink, but resolves a relative target, and removes a trailing slash.

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 )
 
@@ -71,7 +72,9 @@ func (j *job) listUnsharedDirs(old string) ([]string, error) {
 			inUse = append(inUse, j.listSymlinkedDirs(path)...)
 		}
 	}
-	isShared := func(dir string) bool { return containsDir(inUse, dir) || j.leader.hasLocalTablespaceIn(dir) }
+	isShared := func(dir string) bool {
+		return containsDir(inUse, dir) || j.leader.hasLocalTablespaceIn(dir) || j.findOtherUser(dir, old) != ""
+	}
 	return slices.DeleteFunc(j.listSymlinkedDirs(old), isShared), nil
 }
 
@@ -84,13 +87,27 @@ func (j *job) moveOldTablespaces(old, timestamp string) error {
 		link := filepath.Join(old, "pg_tblspc", e.Name())
 		dir, _ := readLink(link) // empty for a tablespace in place
 		if slices.Contains(unshared, dir) && j.holdsServerData(dir) && !copyDirName.MatchString(filepath.Base(dir)) && !leadsThrough(dir, old) {
-			err = errors.Join(err, j.moveTablespace(link, dir, filepath.Join(dir, "replaced-"+timestamp)))
+			err = errors.Join(err, j.removeFromTablespaceMap(old, e.Name()), j.moveTablespace(link, dir, filepath.Join(dir, "replaced-"+timestamp)))
 		}
 	}
 	return err
 }
 
+// removeFromTablespaceMap keeps the first start of a restored backup from replacing the tablespace's link.
+func (j *job) removeFromTablespaceMap(data, oid string) error {
+	path := filepath.Join(data, "tablespace_map")
+	text, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	lines := slices.DeleteFunc(strings.SplitAfter(string(text), "\n"), func(line string) bool { return strings.HasPrefix(line, oid+" ") })
+	return j.writeFile(path, []byte(strings.Join(lines, "")))
+}
+
 func (j *job) moveTablespace(link, from, to string) error {
+	j.Log.Info("moving a tablespace of the old data directory", "from", from, "to", to)
 	entries, err := os.ReadDir(from)
 	if err == nil {
 		_, err = j.createNewDirs([]string{to})

@@ -37,3 +37,12 @@ func TestKeptDataDirFreesTheLocationsOfItsTablespaces(t *testing.T) {
 		t.Errorf("after the kept directory is removed, the location has %v", left)
 	}
 }
+
+func TestMovedTablespaceLeavesTheTablespaceMap(t *testing.T) {
+	j := &job{localServer: &localServer{Rejoin: new(Rejoin), data: t.TempDir()}}
+	must(t, os.WriteFile(j.path("tablespace_map"), []byte("1 /a\n12 /b\n"), 0o600))
+	must(t, j.removeFromTablespaceMap(j.data, "1"))
+	if got := string(mustValue(os.ReadFile(j.path("tablespace_map")))); got != "12 /b\n" {
+		t.Errorf("the map has %q", got)
+	}
+}

@@ -322,6 +322,9 @@ func (j *job) close() {
 
 // run stops the server and makes it a follower.
 func (j *job) run(ctx context.Context) error {
+	if err := j.checkNoOtherUser(); err != nil {
+		return err
+	}
 	if j.MayDiscard != nil && !j.wasLeader && !j.interruptedRewind {
 		if targets, err := j.listRecoveryTargets(ctx); err != nil {
 			return err

@@ -1,0 +1,38 @@
+package rejoin
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+func TestCopyOfADataDirLeavesTheRunningServersTablespace(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	n, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(leader, n)
+	u.promote(leader)
+	location, parent := n.DataDir()+"-space", n.DataDir()+"-elsewhere"
+	must(t, n.Command("mkdir", location, parent).Run())
+	query(t, n, "CREATE TABLESPACE space LOCATION '"+location+"'")
+	must(t, n.Stop(pgcluster.Fast))
+	r := u.newRejoin(n, leader)
+	r.Data = parent + "/data"
+	must(t, n.Command("cp", "-a", n.DataDir(), r.Data).Run())
+	j := &job{localServer: mustValue(r.findDataDir()), leader: new(leaderConn)}
+	if dirs := mustValue(j.listUnsharedDirs(r.Data)); len(dirs) != 1 {
+		t.Errorf("while no server runs, the copy alone uses %v", dirs)
+	}
+
+	must(t, n.Start(soon(t)))
+	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "is also used by the server that runs in "+n.DataDir()) {
+		t.Errorf("the rejoin of the copy: %v", err)
+	}
+	if must(t, j.removeOldDataDir(r.Data)); !j.holdsServerData(location) {
+		t.Error("the tablespace was removed with the copy")
+	}
+	if !(&leaderConn{sameHost: true, tablespaceDirs: []string{location + "/"}}).hasLocalTablespaceIn(location) {
+		t.Error("a trailing slash hides the leader's tablespace")
+	}
+}
