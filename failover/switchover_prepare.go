@@ -11,6 +11,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // maxCheckpointWait is how long a switchover waits for the servers' checkpointers. It is less than the time for
@@ -21,7 +22,7 @@ const maxCheckpointWait = 40 * time.Second
 // request. It fails if the leader or the target applies no settings: the switchover could then neither be
 // completed nor undone. It sets wish.To to the target that it has checked.
 func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
-	in, err := r.awaitRestartedLeader(ctx)
+	in, err := r.awaitRestartedLeader(ctx, topology.Now())
 	if err != nil {
 		return err
 	}
@@ -60,12 +61,15 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 	return nil
 }
 
-// awaitRestartedLeader returns the latest input of the plan, after a wait of at most Timeout. Clients can write to a
-// restarted leader before these health checks have seen it, or its followers, again.
-func (r *Runner) awaitRestartedLeader(ctx context.Context) (*Input, error) {
+// awaitRestartedLeader returns the latest input of the plan, after a wait of at most twice restartGrace. Clients can write
+// to a restarted leader before these health checks have seen it, or its followers, again.
+func (r *Runner) awaitRestartedLeader(ctx context.Context, askedAt topology.Instant) (*Input, error) {
+	for _, p := range r.allProbes() {
+		p.requestHealthCheck()
+	}
 	first := r.agents.latestInput()
 	in := first
-	for begun := time.Now(); in != nil && in.mayLeaderBeReturning() && ctx.Err() == nil && time.Since(begun) < r.o.Timeout; {
+	for begun := time.Now(); in != nil && in.mayLeaderBeReturning(askedAt) && ctx.Err() == nil && time.Since(begun) < 2*in.restartGrace(); {
 		time.Sleep(fastInterval)
 		if in = r.agents.latestInput(); in.Decree.Epoch != first.Decree.Epoch {
 			return nil, errors.New("a leader change has begun meanwhile")
@@ -74,16 +78,20 @@ func (r *Runner) awaitRestartedLeader(ctx context.Context) (*Input, error) {
 	return in, nil
 }
 
-// mayLeaderBeReturning reports whether the leader has just failed a health check, or has just recovered and has no follower yet.
-func (in *Input) mayLeaderBeReturning() bool {
+// restartGrace is the time that a switchover allows for the leader's restart, and again for its followers to reconnect.
+func (in *Input) restartGrace() time.Duration { return min(in.Timeout, 3*time.Second) }
+
+// mayLeaderBeReturning reports whether the leader is restarting, has just restarted, or has had no health check since askedAt.
+func (in *Input) mayLeaderBeReturning(askedAt topology.Instant) bool {
 	n := in.nodeAt(in.Decree.Leader)
 	switch {
 	case n == nil || in.Mode != Promote:
 		return false
-	case !n.isReachable():
-		return in.Now.Since(max(n.Answered, n.Resumed)) < in.Timeout
+	case !n.isReachable() || n.Follower:
+		return in.Now.Since(max(n.Answered, n.Resumed)) < in.restartGrace()
 	}
-	return n.Recovered != 0 && in.Now.Since(n.Recovered) < in.Timeout && !in.hasStreamingFollowerOn(in.Decree.Timeline)
+	back := max(n.Recovered, n.Restarts[0])
+	return n.Seen < askedAt || back != 0 && in.Now.Since(back) < in.restartGrace()
 }
 
 // maxReloadWait is how long a server has to reload before a switchover. PostgreSQL does not report that it refuses.
