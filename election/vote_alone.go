@@ -16,12 +16,12 @@ import (
 // voters can rejoin only with an empty data directory. The operator must ensure that they do not
 // return with their old data.
 func (n *Node) VoteAlone(ctx context.Context) error {
-	return n.VoteAloneIf(ctx, func(Decree, []DeadServer) error { return nil })
+	return n.VoteAloneIf(ctx, func(Decree) error { return nil })
 }
 
-// VoteAloneIf is like VoteAlone, but changes nothing if check fails for the state that the proxy would keep.
+// VoteAloneIf is like VoteAlone, but changes nothing if check fails for the leader record that the proxy would keep.
 // That function must not block.
-func (n *Node) VoteAloneIf(ctx context.Context, check func(Decree, []DeadServer) error) error {
+func (n *Node) VoteAloneIf(ctx context.Context, check func(Decree) error) error {
 	if n.options.Bind == "" {
 		return errors.New("this proxy is standalone")
 	}
@@ -33,7 +33,7 @@ func (n *Node) VoteAloneIf(ctx context.Context, check func(Decree, []DeadServer)
 	return errors.Join(refused, err)
 }
 
-func (c *stateMachine) becomeOnlyVoter(check func(Decree, []DeadServer) error) error {
+func (c *stateMachine) becomeOnlyVoter(check func(Decree) error) error {
 	present, absent := c.splitVotersByLiveness()
 	switch id := c.coordinatorID(); {
 	case c.diskFailure != nil:
@@ -61,7 +61,7 @@ func (c *stateMachine) becomeOnlyVoter(check func(Decree, []DeadServer) error) e
 	if d := c.client.decree; d.Epoch > r.Decree.Epoch || d.Epoch == r.Decree.Epoch && d.Leader != r.Decree.Leader {
 		r.Decree = d // this proxy has learned of a newer leader record from the coordinator, outside Raft
 	}
-	if err := check(r.Decree, r.Dead); err != nil {
+	if err := check(r.Decree); err != nil {
 		return err
 	}
 	c.failRequests(ErrUnknown)

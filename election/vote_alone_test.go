@@ -28,7 +28,7 @@ func TestVoteAloneAfterARestartKeepsTheState(t *testing.T) {
 	g.start("c")
 	refusal := errors.New("outdated")
 	var checked Decree
-	err := g.nodes["c"].VoteAloneIf(timeoutContext(t, time.Minute), func(d Decree, _ []DeadServer) error { checked = d; return refusal })
+	err := g.nodes["c"].VoteAloneIf(timeoutContext(t, time.Minute), func(d Decree) error { checked = d; return refusal })
 	if !errors.Is(err, refusal) || !checked.Equal(decree) || len(g.nodes["c"].State().Voters) != 3 {
 		t.Fatalf("with a check that fails for %+v: %v", checked, err)
 	}
@@ -54,7 +54,7 @@ func TestVoteAloneWithoutAVote(t *testing.T) {
 	g.kill("c")
 	g.start("c")
 	g.waitFor("c refuses beside b", func() bool {
-		err := g.nodes["c"].VoteAloneIf(t.Context(), func(Decree, []DeadServer) error { return errors.New("c has not seen b yet") })
+		err := g.nodes["c"].VoteAloneIf(t.Context(), func(Decree) error { return errors.New("c has not seen b yet") })
 		return strings.Contains(err.Error(), "restarted without a vote")
 	})
 	g.waitFor("b notices that a is lost", func() bool { return g.nodes["b"].VoteAlone(t.Context()) == nil })

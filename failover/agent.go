@@ -92,6 +92,16 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 	a.input, a.decree = in, decree
 }
 
+// describeAgents sets the fields of the nodes that describe their agents.
+func (a *agentRegistry) describeAgents(nodes []Node, timeout time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for i := range nodes {
+		r := a.records[nodes[i].Address]
+		r.describeAgent(&nodes[i], topology.Now(), timeout)
+	}
+}
+
 // maxAgentProblem limits the length of the text that an agent adds to the status.
 const maxAgentProblem = 500
 
