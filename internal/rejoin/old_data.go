@@ -72,8 +72,9 @@ func (j *job) listUnsharedDirs(old string) ([]string, error) {
 			inUse = append(inUse, j.listSymlinkedDirs(path)...)
 		}
 	}
+	running := j.listDirsOfOtherServers(old)
 	isShared := func(dir string) bool {
-		return containsDir(inUse, dir) || j.leader.hasLocalTablespaceIn(dir) || j.findOtherUser(dir, old) != ""
+		return containsDir(inUse, dir) || j.leader.hasLocalTablespaceIn(dir) || slices.ContainsFunc(running, func(u usedDir) bool { return u.isAt(dir) })
 	}
 	return slices.DeleteFunc(j.listSymlinkedDirs(old), isShared), nil
 }
@@ -89,6 +90,11 @@ func (j *job) moveOldTablespaces(old, timestamp string) error {
 		if slices.Contains(unshared, dir) && j.holdsServerData(dir) && !copyDirName.MatchString(filepath.Base(dir)) && !leadsThrough(dir, old) {
 			err = errors.Join(err, j.removeFromTablespaceMap(old, e.Name()), j.moveTablespace(link, dir, filepath.Join(dir, "replaced-"+timestamp)))
 		}
+	}
+	// The map has the paths of the host where the backup was taken, so the files there may be another server's.
+	if rest, _ := os.ReadFile(filepath.Join(old, "tablespace_map")); len(rest) > 0 {
+		j.Log.Warn("the old data directory is a backup whose tablespaces may have no links: remove their files by hand before CREATE TABLESPACE uses those paths",
+			"tablespace_map", string(rest))
 	}
 	return err
 }

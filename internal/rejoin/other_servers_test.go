@@ -1,8 +1,12 @@
 package rejoin
 
 import (
+	"errors"
+	"os"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
@@ -34,5 +38,29 @@ func TestCopyOfADataDirLeavesTheRunningServersTablespace(t *testing.T) {
 	}
 	if !(&leaderConn{sameHost: true, tablespaceDirs: []string{location + "/"}}).hasLocalTablespaceIn(location) {
 		t.Error("a trailing slash hides the leader's tablespace")
+	}
+}
+
+func TestDataDirThatHoldsARunningServersWALIsLeftAlone(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 0, nil)
+	n := u.cluster.Nodes()[0]
+	r := u.newRejoin(n, n)
+	r.Data += "-original"
+	must(t, errors.Join(n.Stop(pgcluster.Fast), n.Command("cp", "-a", n.DataDir(), r.Data).Run()))
+	must(t, errors.Join(os.RemoveAll(n.DataDir()+"/pg_wal"), os.Symlink(r.Data+"/pg_wal", n.DataDir()+"/pg_wal"), n.Start(soon(t))))
+	if err := r.Clone(soon(t), CloneOptions{Replace: true}); err == nil || !strings.Contains(err.Error(), "pg_wal is also used") {
+		t.Error(err)
+	}
+}
+
+func TestAbsoluteLinkIsResolvedInTheOtherServersRoot(t *testing.T) {
+	if _, err := unix.Openat2(-1, "", new(unix.OpenHow)); errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
+		t.Skip("openat2 is not available")
+	}
+	root, volume := t.TempDir(), t.TempDir()
+	must(t, errors.Join(os.MkdirAll(root+volume, 0o700), os.Symlink(volume, root+"/alias")))
+	if u := (usedDir{info: mustValue(statInRoot(root, "/alias"))}); u.isAt(volume) || !u.isAt(root+volume) {
+		t.Error("the link leads out of that root")
 	}
 }
