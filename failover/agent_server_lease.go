@@ -31,16 +31,19 @@ func (r *Runner) grantLeaseOnServer(ctx context.Context, conn *pgx.Conn, n *Node
 }
 
 // grantLeaseOnFollower publishes the leader's lease on the follower n, which has just been checked over
-// conn, if the proofs of the leader's agent may be all that prevents a failover.
+// conn, if the leader's agent looks for it there.
 func (r *Runner) grantLeaseOnFollower(ctx context.Context, conn *pgx.Conn, n *Node) error {
 	in := r.agents.latestInput()
-	if in == nil || !r.decider.State().Coordinates || !in.isLeaderKeptByItsMessages() || !r.agents.isSilent(in.Decree.Leader, in.Timeout) {
+	if in == nil || !r.decider.State().Coordinates {
 		return nil
 	}
-	if found, err := hasAgentSession(ctx, conn); !found {
+	leader := in.findFollowerLeaseHolder()
+	if leader == nil || !r.agents.isSilent(leader.Address, r.checkInterval()) {
+		return nil
+	}
+	if found, err := hasAgentSession(ctx, conn, agentproto.LeaseReaderName); !found {
 		return err
 	}
-	leader := in.nodeAt(in.Decree.Leader)
 	length := r.decideLeaseOnServer(leader)
 	if length == 0 {
 		return nil
@@ -48,12 +51,14 @@ func (r *Runner) grantLeaseOnFollower(ctx context.Context, conn *pgx.Conn, n *No
 	return setApplicationName(ctx, conn, agentproto.FormatFollowerLease(leader.Identity.Run, n.Clock, length))
 }
 
-// isLeaderKeptByItsMessages reports whether the voters have lost the leader, but a follower still hears from
-// it. The second Timeout excludes a leader that has just failed, whose failover a lease would delay.
-func (in *Input) isLeaderKeptByItsMessages() bool {
-	n := in.nodeAt(in.Decree.Leader)
-	return n != nil && n.Seen != 0 && !n.Follower && in.isLeaderUnreachable() && in.timeFailedForMajority() >= 2*in.Timeout &&
-		in.followerInContactWithLeader() != nil
+// findFollowerLeaseHolder returns the leader, or the one that is being replaced, if this proxy cannot reach it,
+// and otherwise nil. The second Timeout excludes a leader that has just failed, whose failover a lease would delay.
+func (in *Input) findFollowerLeaseHolder() *Node {
+	own := in.Sights[0]
+	if n := in.nodeAt(own.Leader); n != nil && n.Seen != 0 && !n.Follower && own.Silent >= 2*in.Timeout {
+		return n
+	}
+	return nil
 }
 
 func setApplicationName(ctx context.Context, conn *pgx.Conn, name string) error {
@@ -92,7 +97,7 @@ func (a *agentRegistry) isSilent(address string, limit time.Duration) bool {
 // detectAgentSession records and returns whether an agent has a session on the server. It finds an
 // agent that cannot reach this proxy.
 func (a *agentRegistry) detectAgentSession(ctx context.Context, conn *pgx.Conn, address string) (found bool, err error) {
-	if found, err = hasAgentSession(ctx, conn); found {
+	if found, err = hasAgentSession(ctx, conn, agentproto.ApplicationName); found {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		record := a.records[address]
@@ -102,8 +107,8 @@ func (a *agentRegistry) detectAgentSession(ctx context.Context, conn *pgx.Conn, 
 	return found, err
 }
 
-func hasAgentSession(ctx context.Context, conn *pgx.Conn) (found bool, err error) {
+func hasAgentSession(ctx context.Context, conn *pgx.Conn, name string) (found bool, err error) {
 	err = conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
- WHERE application_name = $1 AND `+agentproto.AgentRoleCondition+`)`, agentproto.ApplicationName).Scan(&found)
+ WHERE application_name = $1 AND `+agentproto.AgentRoleCondition+`)`, name).Scan(&found)
 	return found, err
 }

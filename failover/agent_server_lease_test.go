@@ -3,6 +3,8 @@ package failover
 import (
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/election"
 )
 
 func TestWhenTheLeadersLeaseIsPublishedOnFollowers(t *testing.T) {
@@ -10,18 +12,22 @@ func TestWhenTheLeadersLeaseIsPublishedOnFollowers(t *testing.T) {
 		change func(in *Input)
 		want   bool
 	}{
-		"only the followers hear from it": {func(*Input) {}, true},
-		"it has just failed":              {func(in *Input) { in.Sights[0].Silent = 4 * time.Second }, false},
-		"a minority has lost it":          {func(in *Input) { in.Voters = 3 }, false},
-		"it sends nothing":                {func(in *Input) { in.Nodes[1].Heard, in.Nodes[2].Heard = time.Minute, time.Minute }, false},
-		"this proxy has never seen it":    {func(in *Input) { in.Nodes[0].Seen = 0 }, false},
-		"a failover has begun":            {func(in *Input) { in.setChange(Failover, Fence, "") }, false},
+		"it is unreachable":            {func(*Input) {}, true},
+		"it has just failed":           {func(in *Input) { in.Sights[0].Silent = 4 * time.Second }, false},
+		"this proxy has never seen it": {func(in *Input) { in.Nodes[0].Seen = 0 }, false},
+		"a failover has begun":         {func(in *Input) { in.setChange(Failover, Fence, "") }, true},
+		"a target is chosen":           {func(in *Input) { in.setChange(Failover, Promotion, "n2:5432") }, false},
 	} {
 		in := newAgentInput()
-		in.Nodes[0].Failed, in.Nodes[1].Sender, in.Nodes[2].Sender = "timeout", "n1:5432", "n1:5432"
+		in.Nodes[0].Failed = "timeout"
 		in.Voters, in.Sights = 1, []Sight{{Leader: "n1:5432", Timeline: 2, Silent: 6 * time.Second}}
-		if c.change(in); in.isLeaderKeptByItsMessages() != c.want {
-			t.Errorf("%s: want %t", name, c.want)
+		c.change(in)
+		r := New(&fixedDecider{state: election.State{Coordinates: true, ConfirmedUntil: time.Now().Add(time.Hour)}}, Options{})
+		r.agents.updateInput(in, election.Decree{})
+		n := in.findFollowerLeaseHolder()
+		granted := n != nil && r.decideLeaseOnServer(n) > 0
+		if recorded := r.agents.records["n1:5432"].serverLeaseUntil != 0; granted != c.want || recorded != c.want {
+			t.Errorf("%s: granted %t, recorded %t", name, granted, recorded)
 		}
 	}
 }

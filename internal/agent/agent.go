@@ -86,6 +86,7 @@ func Run(ctx context.Context, o Options) error {
 	all.Go(func() { a.runFence(ctx) })
 	all.Go(func() { a.runProver(ctx) })
 	all.Go(func() { a.runServerLeaseReader(ctx) })
+	all.Go(func() { a.runFollowerLeaseReader(ctx) })
 	all.Go(func() { repairs.run(ctx) })
 	all.Go(func() { a.runSelfTests(ctx) })
 	all.Go(func() { a.runOtherServerChecks(ctx) })

@@ -22,13 +22,14 @@ import (
 // that finds the one to the local server knows that an agent is at work.
 type prover struct {
 	*agent
+	name  string               // the connections' application_name
 	conns map[string]*pgx.Conn // by node address
 }
 
 func (a *agent) runProver(ctx context.Context) {
-	p := prover{a, map[string]*pgx.Conn{}}
+	p := prover{a, agentproto.ApplicationName, map[string]*pgx.Conn{}}
 	defer p.closeConns()
-	lastResult, turn := "", 0
+	lastResult := ""
 	report := func(result string, details ...any) {
 		if result != lastResult && ctx.Err() == nil {
 			a.Log.Warn(result, details...)
@@ -44,13 +45,11 @@ func (a *agent) runProver(ctx context.Context) {
 			sleep(ctx, s.pollInterval(), nil)
 			continue
 		}
-		// One node is asked in each round, because each question delays the proof.
-		if len(s.others) > 0 && p.renewFromFollower(ctx, &s, s.others[turn%len(s.others)]) {
+		if begun.Before(s.noProofUntil) {
 			report("the coordinator cannot reach the server, and renews its lease through a follower")
 			sleep(ctx, s.pollInterval(), nil)
 			continue
 		}
-		turn, begun = turn+1, time.Now()
 		length := agentproto.ProofLease(s.timeout)
 		if err := p.proveLeadership(ctx, &s, length/2); err == nil {
 			a.update(func(s *state) bool { s.extendLease(begun, length); return false })
@@ -86,7 +85,7 @@ func (p *prover) proveLeadership(ctx context.Context, s *state, timeout time.Dur
 func (p *prover) useConn(ctx context.Context, address, replication string, f func(*pgx.Conn) error) (err error) {
 	conn := p.conns[address]
 	if conn == nil {
-		if conn, err = p.connect(ctx, address, replication); err != nil {
+		if conn, err = p.connectAs(ctx, p.name, address, replication); err != nil {
 			return fmt.Errorf("%s: %w", address, err)
 		}
 		p.conns[address] = conn

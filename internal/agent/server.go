@@ -238,9 +238,14 @@ func (a *agent) conninfoFor(address string) (pgops.Conninfo, error) {
 
 // connect opens a connection to a node. replication is the startup parameter of that name, or "".
 func (a *agent) connect(ctx context.Context, address, replication string) (*pgx.Conn, error) {
+	return a.connectAs(ctx, agentproto.ApplicationName, address, replication)
+}
+
+// connectAs is like connect, with the given application_name.
+func (a *agent) connectAs(ctx context.Context, name, address, replication string) (*pgx.Conn, error) {
 	c, err := a.conninfoFor(address)
 	if err != nil {
 		return nil, err
 	}
-	return pgops.Connect(ctx, c, agentproto.ApplicationName, replication)
+	return pgops.Connect(ctx, c, name, replication)
 }

@@ -12,7 +12,7 @@ import (
 
 // runServerLeaseReader renews the lease from the one that the coordinator publishes on the server.
 func (a *agent) runServerLeaseReader(ctx context.Context) {
-	p := prover{a, map[string]*pgx.Conn{}}
+	p := prover{a, agentproto.ApplicationName, map[string]*pgx.Conn{}}
 	defer p.closeConns()
 	for ctx.Err() == nil {
 		begun := time.Now()
@@ -51,43 +51,54 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 	}
 }
 
-// renewFromFollower takes the lease that the coordinator publishes on the node at address, and reports
-// whether it makes a proof unnecessary. The WAL of the proofs would keep a leader that no proxy reaches
-// from being replaced.
-func (p *prover) renewFromFollower(ctx context.Context, s *state, address string) bool {
-	pace := agentproto.LeasePace(s.timeout)
-	ctx, cancel := context.WithTimeout(ctx, pace/6)
-	defer cancel()
-	from, length := p.readFollowerLease(ctx, address, pace/2) // the time for a proof, in case this lease is the last
-	if length > 0 {
-		p.update(func(s *state) bool { s.extendLease(from, length); return false })
+// runFollowerLeaseReader renews the lease from the one that the coordinator publishes on the followers. Without
+// it, the WAL of the proofs would keep a leader that no proxy reaches from being replaced.
+func (a *agent) runFollowerLeaseReader(ctx context.Context) {
+	p := prover{a, agentproto.LeaseReaderName, map[string]*pgx.Conn{}}
+	defer p.closeConns()
+	for turn := 0; ctx.Err() == nil; {
+		s, _ := a.snapshot()
+		if !s.needsFollowerLease(time.Now()) {
+			p.closeConns()
+		} else if !p.renewFromFollower(ctx, &s, s.others[turn%len(s.others)]) {
+			turn++
+		}
+		sleep(ctx, s.pollInterval(), nil)
 	}
-	return length > 0
+}
+
+// renewFromFollower applies the lease on the node at address, and reports whether the coordinator keeps renewing it there.
+func (p *prover) renewFromFollower(ctx context.Context, s *state, address string) bool {
+	limit := agentproto.LeasePace(s.timeout) / 3
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	from, length := p.readFollowerLease(ctx, address)
+	if length == 0 {
+		return false
+	}
+	p.update(func(s *state) bool { s.recordFollowerLease(from, length); return false })
+	return time.Since(from) < limit
 }
 
 // readFollowerLease returns the start and the length of this server's lease on the node at address. The
-// length is 0 unless at least the given time remains.
-func (p *prover) readFollowerLease(ctx context.Context, address string, remaining time.Duration) (time.Time, time.Duration) {
-	var holder, age, length int64
-	begun := time.Now()
-	found := p.queryRow(ctx, p.Node, agentproto.LeaseHolderQuery, &holder) && p.queryRow(ctx, address, agentproto.FollowerLeaseQuery(holder), &age, &length)
-	if !found || age < 0 || length-age < remaining.Microseconds() {
-		return time.Time{}, 0
+// length is 0 if there is none.
+func (p *prover) readFollowerLease(ctx context.Context, address string) (from time.Time, length time.Duration) {
+	var holder int64
+	// The prover logs the same errors.
+	if p.useConn(ctx, p.Node, "", func(conn *pgx.Conn) error { return conn.QueryRow(ctx, agentproto.LeaseHolderQuery).Scan(&holder) }) != nil {
+		return from, 0
 	}
-	return begun.Add(-time.Duration(age) * time.Microsecond), time.Duration(length) * time.Microsecond
-}
-
-// queryRow reads a row over the open connection to a node, and reports whether there was one. A
-// replication connection accepts only simple queries, which pgx refuses unless the encoding is UTF8.
-func (p *prover) queryRow(ctx context.Context, address, sql string, values ...any) bool {
-	conn := p.conns[address]
-	if conn == nil { // connecting is left to the proof
-		return false
-	}
-	results, err := conn.PgConn().Exec(ctx, sql).ReadAll()
-	if conn.IsClosed() {
-		delete(p.conns, address)
-	}
-	return err == nil && len(results) == 1 && len(results[0].Rows) == 1 &&
-		pgx.ScanRow(conn.TypeMap(), results[0].FieldDescriptions, results[0].Rows[0], values...) == nil
+	_ = p.useConn(ctx, address, "", func(conn *pgx.Conn) error {
+		var age, microseconds int64
+		begun := time.Now()
+		err := conn.QueryRow(ctx, agentproto.FollowerLeaseQuery(holder)).Scan(&age, &microseconds)
+		if errors.Is(err, pgx.ErrNoRows) {
+			return nil // the session asks the coordinator for a lease, so it stays open
+		}
+		if err == nil && age >= 0 && age < microseconds {
+			from, length = begun.Add(-time.Duration(age)*time.Microsecond), time.Duration(microseconds)*time.Microsecond
+		}
+		return err
+	})
+	return from, length
 }

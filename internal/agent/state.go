@@ -40,8 +40,9 @@ type state struct {
 
 	windowEndedAt time.Time // when an order last ended a maintenance window
 
-	grantedAt  time.Time // when the coordinator's latest lease was requested
-	leaseUntil time.Time
+	grantedAt    time.Time // when the coordinator's latest lease was requested
+	leaseUntil   time.Time
+	noProofUntil time.Time // until when a lease on a follower replaces the proofs
 	// revokedAt is when the latest order to fence arrived. Leases requested before it are void.
 	revokedAt   time.Time
 	suspendedAt time.Time // zero unless the server's processes are suspended
@@ -150,6 +151,15 @@ func (s *state) recordServerLease(from time.Time, length time.Duration) {
 	}
 }
 
+// recordFollowerLease applies a lease that the coordinator has published on a follower. Its last part is
+// left for a proof, in case no other lease follows.
+func (s *state) recordFollowerLease(from time.Time, length time.Duration) {
+	until := from.Add(min(length, s.timeout) - agentproto.LeasePace(s.timeout)/2)
+	if s.extendLease(from, length) && until.After(s.noProofUntil) {
+		s.noProofUntil = until
+	}
+}
+
 // extendLease adds a lease that was requested at from, and reports whether it counts.
 func (s *state) extendLease(from time.Time, length time.Duration) bool {
 	if s.order.Fence != "" || !from.After(s.revokedAt) {
@@ -230,4 +240,10 @@ func (s *state) needsServerLease(now time.Time) bool {
 // coordinator has missed several renewals.
 func (s *state) needsProof(now time.Time) bool {
 	return s.isRunningLeader() && s.order.Fence == "" && now.Sub(s.grantedAt) > 3*s.pollInterval() && now.Sub(s.serverChanged) > s.pollInterval()
+}
+
+// needsFollowerLease reports whether the coordinator's lease should be looked for on the other nodes. The
+// delay lets the proofs get their connections first.
+func (s *state) needsFollowerLease(now time.Time) bool {
+	return s.needsProof(now) && len(s.others) > 0 && now.Sub(s.grantedAt) > s.timeout && now.Sub(s.serverChanged) > s.timeout
 }

@@ -20,6 +20,9 @@ func FormatFollowerLease(holder, clock int64, length time.Duration) string {
 	return fmt.Sprintf("lsnproxy-failover to %d %d %d", holder, clock, length.Microseconds())
 }
 
+// LeaseReaderName is the application_name of an agent's session that looks for such a lease.
+const LeaseReaderName = ApplicationName + " lease"
+
 // LeaseHolderQuery returns the value that names a server in FormatFollowerLease.
 const LeaseHolderQuery = "SELECT (EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000)::bigint"
 
