@@ -15,7 +15,12 @@ const oldLeaderStartTimeouts = 10
 func (in *Input) planWaitForOldLeader() (Step, bool) {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if c.Restored != "" || old == nil || old.Dead || old.isReachable() {
+	switch {
+	case c.Restored != "" || old == nil || old.Dead:
+		return Step{}, false
+	case old.Down == 0 && !old.Follower && in.haveCandidatesJustReturned(): // a majority of the voters must reach it
+		return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + ", which may return with its followers"}, true
+	case old.isReachable():
 		return Step{}, false
 	}
 	var first topology.Instant // since when a candidate has run
@@ -35,6 +40,20 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 	}
 	// No agent may have reported yet, so this applies without agents too.
 	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + " to start"}, first != 0 && in.Now.Since(first) < in.Timeout
+}
+
+// haveCandidatesJustReturned reports whether the failover has lacked a candidate until a moment ago. When a network
+// is repaired, it is chance which server answers first.
+func (in *Input) haveCandidatesJustReturned() (found bool) {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.isPromotable(n) {
+			if n.Recovered.Since(in.Since) < in.Timeout || in.Now.Since(n.Recovered) >= in.Timeout {
+				return false
+			}
+			found = true
+		}
+	}
+	return found
 }
 
 // mayStartAfterWindow reports whether a maintenance window has kept the leader's agent from starting it until a moment ago.

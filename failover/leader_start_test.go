@@ -229,3 +229,25 @@ func TestLeaderDoesNotResumeBesideAServerThatAcceptsWrites(t *testing.T) {
 		}
 	}
 }
+
+func TestFailoverWaitsBrieflyWhenTheNetworkIsRepaired(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(in *Input)
+		waits  bool
+	}{
+		"both followers have just returned":  {func(*Input) {}, true},
+		"only this proxy reaches the leader": {func(in *Input) { in.Nodes[0].Failed = "" }, true},
+		"one has answered for 3 s":           {func(in *Input) { in.Nodes[1].Recovered = secondsAfterStart(97) }, false},
+		"the failover has just begun":        {func(in *Input) { in.Since = secondsAfterStart(98) }, false},
+		"the leader's port is closed":        {func(in *Input) { in.Nodes[0].Down = in.Now }, false},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.End, in.Nodes[0].Failed = 1, "timeout"
+		in.Nodes[1].Recovered, in.Nodes[2].Recovered = in.Now, in.Now
+		c.change(in)
+		if _, waits := in.planWaitForOldLeader(); waits != c.waits {
+			t.Errorf("%s: waits is %t", name, waits)
+		}
+	}
+}
