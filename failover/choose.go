@@ -30,6 +30,9 @@ func (in *Input) planFailover() Step {
 		next.Restored = evidence
 		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &next, "%s has returned without WAL of timeline %d, as after a restore", c.Old, c.Timeline)
 	}
+	if s, ok := in.planWaitForSilentLeader(); ok {
+		return s
+	}
 	var missing []string
 	for i := range in.Nodes {
 		n := &in.Nodes[i]

@@ -186,8 +186,8 @@ func (in *Input) explainWorkingLeader(n Node) string {
 		}
 	case recorded && !in.isLeaderUnreachable():
 		return "it is the leader, and a majority of the proxies has not lost contact with it"
-	case recorded && in.followerInContactWithLeader() != nil:
-		return "it is the leader, and " + in.followerInContactWithLeader().Address + " still receives its messages"
+	case recorded && in.followerInContactWith(in.Decree.Leader) != nil:
+		return "it is the leader, and " + in.followerInContactWith(in.Decree.Leader).Address + " still receives its messages"
 	}
 	return ""
 }
@@ -268,10 +268,21 @@ func (in *Input) adviseDeclaringDead() string {
 	return "if a server is permanently lost, run lsnproxy server dead " + strings.Join(candidates, " or ")
 }
 
+// adviseRevivingFollowers returns advice for each dead server that runs as a follower and was never chosen.
+// It may have gone on confirming commits, and have their only copy.
+func (in *Input) adviseRevivingFollowers() (advice []string) {
+	for _, d := range in.Dead {
+		if n := in.nodeAt(d.Address); n != nil && d.TargetOn == 0 && d.Address != in.Decree.Change.Old && in.hasUsableWAL(n) {
+			advice = append(advice, fmt.Sprintf("if %s was declared dead by mistake, run lsnproxy server revive %[1]s", d.Address))
+		}
+	}
+	return advice
+}
+
 // deadServerWarnings returns a warning for each declaration.
 func (in *Input) deadServerWarnings() (all []Concern) {
 	for _, d := range in.Dead {
-		all = append(all, Concern{d.Address, "declared dead", "rebuild the server, then run lsnproxy server revive " + d.Address})
+		all = append(all, Concern{d.Address, "declared dead", "unless that was a mistake, rebuild the server; then run lsnproxy server revive " + d.Address})
 	}
 	return all
 }

@@ -178,3 +178,23 @@ func TestFindOlderProxies(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 }
+
+func TestBlockedFailoverSuggestsRevivingARunningFollower(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(in *Input)
+		want   bool
+	}{
+		"it runs":       {func(*Input) {}, true},
+		"it is down":    {func(in *Input) { in.Nodes[2].Failed = "down" }, false},
+		"it was chosen": {func(in *Input) { in.Dead[0].TargetOn = 2 }, false},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Nodes[0].Failed, in.Nodes[2].Dead, in.Dead = "down", true, make([]Declaration, 1)
+		in.Dead[0].Address = "n3:5432"
+		c.change(in)
+		if advice := in.adviseOnBlockedStep(in.newBlockedStep("sync")); strings.Contains(advice, "server revive n3:5432") != c.want {
+			t.Errorf("%s: %s", name, advice)
+		}
+	}
+}

@@ -164,7 +164,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			advice = append(advice, "run lsnproxy maintenance off, so that its agent starts it")
 		}
 	}
-	advice = slices.Concat(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges(), in.adviseOnRestartedRivals())
+	advice = slices.Concat(in.appendAdviceToStartFollowers(advice), in.adviseRevivingFollowers(), in.adviseMissingPrivileges(), in.adviseOnRestartedRivals())
 	if declare := in.adviseDeclaringDead(); declare != "" {
 		advice = append(advice, declare)
 	}

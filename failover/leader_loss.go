@@ -26,11 +26,10 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 		return Step{Phase: Suspect, Node: leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
 			leader, own.Silent.Round(time.Millisecond), silent, in.Voters)}, true
 	}
-	if n := in.followerInContactWithLeader(); n != nil && !in.isNowFollower(in.nodeAt(leader)) && !in.nodeAt(leader).InRecovery {
-		return Step{Phase: Agree, Node: leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
-			leader, n.Address, n.Heard)}, true
-	}
 	n := in.nodeAt(leader)
+	if s, ok := in.planKeepLeaderInContact(n); ok {
+		return s, true
+	}
 	if n.isReachable() && !n.Follower && in.Now.Since(max(n.Began, n.LedSince)) < in.Timeout {
 		return Step{Phase: Suspect, Node: leader, Why: "it has just started, and the other proxies may not have checked it since"}, true
 	}
@@ -40,6 +39,15 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 		return Step{Phase: Suspect, Node: leader, Why: "its agent is starting it as the leader again"}, true
 	}
 	return in.beginAutomaticFailover(fmt.Sprintf("%s has not answered %d of %d proxies for %v", leader, silent, in.Voters, in.Timeout)), true
+}
+
+// planKeepLeaderInContact returns a Step that waits, if a follower shows that the leader is alive.
+func (in *Input) planKeepLeaderInContact(leader *Node) (Step, bool) {
+	n := in.followerInContactWith(leader.Address)
+	if n == nil || in.isNowFollower(leader) || leader.InRecovery {
+		return Step{}, false
+	}
+	return Step{Phase: Agree, Node: leader.Address, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago", leader.Address, n.Address, n.Heard)}, true
 }
 
 // detectReplacedLeaderData returns a Step if the server at the leader's address accepts writes, but
@@ -102,21 +110,21 @@ func (in *Input) countVotersUnableToReachLeader(leader string) int {
 	return count
 }
 
-// followerInContactWithLeader returns a follower that received a message from the leader recently,
+// followerInContactWith returns a follower that received a message from the given leader recently,
 // or nil. Cascading followers do not count. From a leader that is shutting down, only WAL counts: it
 // sends keepalives for as long as a logical consumer holds up the shutdown.
-func (in *Input) followerInContactWithLeader() *Node {
-	leader := in.nodeAt(in.Decree.Leader)
+func (in *Input) followerInContactWith(address string) *Node {
+	leader := in.nodeAt(address)
 	stopping := leader != nil && strings.Contains(leader.Failed, "SQLSTATE "+sqlstate.CannotConnectNow)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if !n.isReachable() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
 			continue
 		}
-		if n.streamsFromNonLeader(in.Decree.Leader, in.Nodes) || n.Timeline > in.Decree.Timeline {
+		if n.streamsFromNonLeader(address, in.Nodes) || n.Timeline > in.Decree.Timeline {
 			continue
 		}
-		if n.Sender != in.Decree.Leader && in.findUpstreamFollower(n) != nil {
+		if n.Sender != address && in.findUpstreamFollower(n) != nil {
 			continue
 		}
 		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) && (!stopping || in.Now.Since(n.streamedAt) < in.Timeout) {

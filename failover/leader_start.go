@@ -15,12 +15,7 @@ const oldLeaderStartTimeouts = 10
 func (in *Input) planWaitForOldLeader() (Step, bool) {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	switch {
-	case c.Restored != "" || old == nil || old.Dead:
-		return Step{}, false
-	case old.Down == 0 && !old.Follower && in.haveCandidatesJustReturned(): // a majority of the voters must reach it
-		return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + ", which may return with its followers"}, true
-	case old.isReachable():
+	if c.Restored != "" || old == nil || old.Dead || old.isReachable() {
 		return Step{}, false
 	}
 	var first topology.Instant // since when a candidate has run
@@ -40,6 +35,24 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 	}
 	// No agent may have reported yet, so this applies without agents too.
 	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + " to start"}, first != 0 && in.Now.Since(first) < in.Timeout
+}
+
+// planWaitForSilentLeader returns a Step if the former leader may only be cut off from the proxies. A failover can
+// begin while they reach no follower either, and then has no evidence that the leader has failed. The wait comes
+// before the followers are detached, because the leader's commits would then reach none of them.
+func (in *Input) planWaitForSilentLeader() (Step, bool) {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	if c.Restored != "" || c.Stall != "" || old == nil || old.Dead || old.Down != 0 {
+		return Step{}, false
+	}
+	detached := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Quieted && n.QuietedIn == in.Decree.Epoch })
+	if s, ok := in.planKeepLeaderInContact(old); ok && !detached && !old.isReachable() {
+		return s, true
+	}
+	// The old leader may answer this proxy already, but a majority of the voters must reach it.
+	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + ", which may return with its followers"},
+		!old.Follower && in.haveCandidatesJustReturned()
 }
 
 // haveCandidatesJustReturned reports whether the failover has lacked a candidate until a moment ago. When a network

@@ -245,9 +245,39 @@ func TestFailoverWaitsBrieflyWhenTheNetworkIsRepaired(t *testing.T) {
 		in.setChange(Failover, Fence, "")
 		in.Decree.Change.End, in.Nodes[0].Failed = 1, "timeout"
 		in.Nodes[1].Recovered, in.Nodes[2].Recovered = in.Now, in.Now
+		in.Nodes[1].Heard, in.Nodes[2].Heard = time.Minute, time.Minute
 		c.change(in)
-		if _, waits := in.planWaitForOldLeader(); waits != c.waits {
+		if _, waits := in.planWaitForSilentLeader(); waits != c.waits {
 			t.Errorf("%s: waits is %t", name, waits)
+		}
+	}
+}
+
+// The failover has begun while the proxy reached no server.
+func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
+	silent := func(in *Input) { in.Nodes[1].Heard, in.Nodes[2].Heard = time.Minute, time.Minute }
+	for name, c := range map[string]struct {
+		change func(in *Input)
+		phase  Phase
+		do     Do
+	}{
+		"both hear from it":            {func(*Input) {}, Agree, Wait},
+		"the only reachable one does":  {func(in *Input) { in.Nodes[1].Failed = "timeout" }, Agree, Wait},
+		"neither does":                 {silent, Measure, StopReceiver},
+		"they have only just returned": {func(in *Input) { silent(in); in.Nodes[1].Recovered, in.Nodes[2].Recovered = in.Now, in.Now }, Measure, Wait},
+		"one is detached already":      {func(in *Input) { in.Nodes[2].Quieted, in.Nodes[2].QuietedIn = true, in.Decree.Epoch }, Measure, StopReceiver},
+		"it runs as a follower":        {func(in *Input) { in.Nodes[0].InRecovery = true }, Measure, StopReceiver},
+		"it cannot commit":             {func(in *Input) { in.Decree.Change.Stall = CauseWALFlush }, Measure, StopReceiver},
+		"it was restored":              {func(in *Input) { in.Decree.Change.Restored = restoreSeen }, Measure, StopReceiver},
+		"it was declared dead":         {func(in *Input) { in.Nodes[0].Dead = true }, Measure, StopReceiver},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.End, in.Nodes[0].Failed = 1, "timeout"
+		in.Nodes[1].Sender, in.Nodes[2].Sender = "n1:5432", "n1:5432"
+		c.change(in)
+		if s := Next(*in); s.Phase != c.phase || s.Do != c.do {
+			t.Errorf("%s: %v in phase %s: %s", name, s.Do, s.Phase, s.Why)
 		}
 	}
 }

@@ -190,7 +190,7 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	followed := slices.ContainsFunc(in.Nodes, func(n Node) bool {
 		return n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !n.streamsFromNonLeader(d.Leader, in.Nodes)
 	})
-	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) && in.followerInContactWithLeader() == nil {
+	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) && in.followerInContactWith(in.Decree.Leader) == nil {
 		return false
 	}
 	committed := leader.Wrote // if the end of the commits is unknown, any WAL may hold one

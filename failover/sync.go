@@ -280,7 +280,7 @@ func (n *Node) streamsFromNonLeader(leader string, nodes []Node) bool {
 // trackLoss returns Input.atLoss, given its previous value.
 func (in *Input) trackLoss(was *Change) *Change {
 	allSilent := in.isLeaderUnreachable() && in.countVotersUnableToReachLeader(in.Decree.Leader) == len(in.Sights)
-	if in.Decree.Leader == "" || was == nil && !allSilent || in.followerInContactWithLeader() != nil {
+	if in.Decree.Leader == "" || was == nil && !allSilent || in.followerInContactWith(in.Decree.Leader) != nil {
 		return nil
 	}
 	switch now := in.newLeaderChange(Failover, ""); {

@@ -31,7 +31,7 @@ func TestFollowerWithAnUnlistedUpstream(t *testing.T) {
 		n2.Name, n2.Host, n2.Sender, n2.Heard = "n2", "10.0.0.2", leader.Address, time.Minute
 		n3.Name, n3.Host, n3.Sender, n3.Upstream = "n3", "10.0.0.3", "other:5432", "other:5432"
 		c.prepare(leader, n2, n3)
-		if got := in.followerInContactWithLeader() != nil; got != c.inContact {
+		if got := in.followerInContactWith(in.Decree.Leader) != nil; got != c.inContact {
 			t.Errorf("%s: in contact with the leader = %v", name, got)
 		}
 		if got := in.findWarnings(); slices.ContainsFunc(got, func(w Concern) bool { return w.Node == n3.Address }) != c.warns {
@@ -53,7 +53,7 @@ func TestOnlyWALProvesThatAStoppingLeaderIsAlive(t *testing.T) {
 			check.streamed++ // padding, which does not change Received
 			in.Nodes[1] = check.After(&in.Nodes[1])
 		}
-		if got := in.followerInContactWithLeader() != nil; got != c.inContact {
+		if got := in.followerInContactWith(in.Decree.Leader) != nil; got != c.inContact {
 			t.Errorf("%+v: got %v", c, got)
 		}
 	}
