@@ -113,7 +113,7 @@ func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error)
 // mapTablespace returns the local directory for a new tablespace, according to TablespaceMapping.
 func (r *Rejoin) mapTablespace(location string) string {
 	for _, m := range r.TablespaceMapping {
-		if from, to, ok := strings.Cut(m, "="); ok && from == location {
+		if from, to, ok := strings.Cut(m, "="); ok && filepath.Clean(from) == filepath.Clean(location) {
 			return to
 		}
 	}

@@ -102,6 +102,20 @@ func RejoinedAt(data string) time.Time {
 	return st.ModTime()
 }
 
+// HasNotRunSinceRejoin reports whether no start has reached recovery since the last rejoin. A start that fails
+// before that, as for a missing library, does not depend on the data, so another rejoin cannot help.
+func HasNotRunSinceRejoin(data string) bool { return isNewerThanLastStart(data, rejoinedFile) }
+
+// isNewerThanLastStart compares a file with postmaster.opts, which PostgreSQL writes shortly before recovery begins.
+func isNewerThanLastStart(data, name string) bool {
+	file, err := os.Stat(filepath.Join(data, name))
+	if err != nil {
+		return false
+	}
+	start, err := os.Stat(filepath.Join(data, "postmaster.opts"))
+	return err != nil || !start.ModTime().After(file.ModTime())
+}
+
 // HasForeignBackupLabel reports whether the data directory has a backup_label that no rejoin wrote.
 func HasForeignBackupLabel(data string) bool {
 	label, err := os.ReadFile(filepath.Join(data, "backup_label"))

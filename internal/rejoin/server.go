@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -164,9 +165,8 @@ func isDataDir(dir string) bool {
 // quotes. It returns the -D directory, the config_file value and the remaining arguments. It omits the
 // arguments of a start by pg_upgrade, with which no client could connect.
 func parsePostmasterOpts(text string) (dir, file string, rest []string) {
-	_, text, _ = strings.Cut(strings.TrimSpace(text), ` "`)
-	all := strings.Split(strings.TrimSuffix(text, `"`), `" "`)
-	for i := 0; i < len(all) && text != ""; i++ {
+	all := splitPostmasterOpts(text)
+	for i := 0; i < len(all); i++ {
 		option := []string{all[i]}
 		if (all[i] == "-D" || all[i] == "-c") && i+1 < len(all) {
 			i++
@@ -190,6 +190,26 @@ func parsePostmasterOpts(text string) (dir, file string, rest []string) {
 	}
 	return dir, file, rest
 }
+
+// splitPostmasterOpts returns the arguments in postmaster.opts, where quotes inside them are not escaped. The server
+// takes only options, so a piece that is neither one nor the value of one continues the previous argument.
+func splitPostmasterOpts(text string) (args []string) {
+	const separator = `" "`
+	_, text, found := strings.Cut(strings.TrimSpace(text), ` "`)
+	if !found {
+		return nil
+	}
+	for piece := range strings.SplitSeq(strings.TrimSuffix(text, `"`), separator) {
+		if last := len(args) - 1; last >= 0 && !strings.HasPrefix(piece, "-") && !shortOptions.MatchString(args[last]) {
+			args[last] += separator + piece
+		} else {
+			args = append(args, piece)
+		}
+	}
+	return args
+}
+
+var shortOptions = regexp.MustCompile(`^-[a-zA-Z]+$`)
 
 // hasExternalConfig reports whether the configuration file is outside the data directory.
 func (h *localServer) hasExternalConfig() bool { return filepath.Dir(h.config) != h.data }

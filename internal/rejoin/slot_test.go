@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -84,5 +85,18 @@ func TestFollowerIsNotStoppedIfTheLeaderHasNoFreeSlot(t *testing.T) {
 	}
 	if _, err := os.Stat(s.path("postmaster.pid")); err != nil {
 		t.Errorf("the server was stopped: %v", err)
+	}
+}
+
+func TestAnotherFollowersProgressInTheSlotDoesNotCount(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{Followers: 2})
+	taken := query(t, s.third, "SHOW primary_slot_name")
+	pgtest.Eventually(t, "the other follower uses the slot", func() bool {
+		return query(t, s.leader, "SELECT active FROM pg_replication_slots WHERE slot_name = '"+taken+"'") == "t"
+	})
+	r := s.newRejoin()
+	r.Slot, r.Timeout = taken, 2*time.Second
+	if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), "is not streaming") {
+		t.Errorf("got %v", err)
 	}
 }

@@ -26,7 +26,9 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 		return err
 	}
 	var since time.Time
-	if err := j.leader.conn.QueryRow(ctx, "SELECT clock_timestamp()").Scan(&since); err != nil {
+	var otherSender int // the slot's user while this server is stopped
+	if err := j.leader.conn.QueryRow(ctx, "SELECT clock_timestamp(), COALESCE((SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1), 0)",
+		j.leader.slot).Scan(&since, &otherSender); err != nil {
 		return err
 	}
 	if err := j.MayGoOn(); err != nil {
@@ -51,7 +53,7 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 					return false, progress{segments: replayed()}, err
 				}
 			}
-			at, err := j.receivedLSN(ctx, since)
+			at, err := j.receivedLSN(ctx, since, otherSender)
 			return at >= end, progress{at, replayed()}, err
 		})
 	}
@@ -222,16 +224,16 @@ var walReceiverTitle = regexp.MustCompile(`walreceiver streaming ([0-9A-F]+/[0-9
 // receivedLSN returns how far the server has received WAL. It uses the server's replication slot
 // or, without a slot, the process title of its WAL receiver. If update_process_title is off, it
 // reads pg_stat_replication, which needs privileges, and considers only connections opened after
-// the given time.
-func (j *job) receivedLSN(ctx context.Context, since time.Time) (lsn.LSN, error) {
+// the given time. The slot does not count while the process otherSender uses it.
+func (j *job) receivedLSN(ctx context.Context, since time.Time, otherSender int) (lsn.LSN, error) {
 	if m := walReceiverTitle.FindStringSubmatch(j.processTitle("walreceiver")); m != nil && j.leader.slot == "" {
 		return lsn.Parse(m[1])
 	}
 	var text string
 	err := j.leader.conn.QueryRow(ctx, `SELECT COALESCE(CASE WHEN $1 <> ''
- THEN (SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = $1 AND active)
+ THEN (SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = $1 AND active_pid <> $4)
  ELSE (SELECT max(flush_lsn) FROM pg_stat_replication WHERE state = 'streaming' AND backend_start > $2 AND application_name = $3)
- END, '0/0')::text`, j.leader.slot, since, j.standbyName).Scan(&text)
+ END, '0/0')::text`, j.leader.slot, since, j.standbyName, otherSender).Scan(&text)
 	if err != nil {
 		return 0, err
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func TestOnlyAServerThatComesFurtherIsWaitedFor(t *testing.T) {
@@ -29,5 +30,16 @@ func TestOnlyAServerThatComesFurtherIsWaitedFor(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		})
+	}
+}
+
+func TestStartThatFailsBeforeRecoveryDoesNotCountAsARun(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	if err := r.Follow(soon(t), "-c shared_preload_libraries=missing"); err == nil || !HasNotRunSinceRejoin(r.Data) {
+		t.Errorf("after %v, the server counts as having run", err)
+	}
+	if must(t, r.Start(soon(t), "")); HasNotRunSinceRejoin(r.Data) {
+		t.Error("the start does not count")
 	}
 }
