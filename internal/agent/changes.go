@@ -4,18 +4,39 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 )
 
-// findLastWrite returns when a file of the server's tables, WAL or transaction status was last changed.
+// listServerDirs returns the directories of the server's tables, WAL and transaction status. It returns false if one
+// that the server needs is missing. PostgreSQL starts without a tablespace's files, and replay then creates them empty.
+func listServerDirs(data string) (dirs []string, complete bool) {
+	version, _ := os.ReadFile(filepath.Join(data, "PG_VERSION")) // without it, no tablespace is found
+	own := "/PG_" + strings.TrimSpace(string(version)) + "_*"    // a server of another version may share the location
+	glob := func(pattern string) []string {
+		names, _ := fs.Glob(os.DirFS(data), pattern) // a damaged PG_VERSION matches nothing
+		return names
+	}
+	links := glob("pg_tblspc/[0-9]*")
+	complete = !slices.ContainsFunc(links, func(link string) bool { return len(glob(link+own)) == 0 })
+	dirs = []string{"base", "global", "pg_wal"}
+	for _, pattern := range []string{"base/*", "pg_xact", "pg_multixact/*", "pg_twophase", "pg_tblspc", "pg_tblspc/*" + own, "pg_tblspc/*" + own + "/*"} {
+		dirs = append(dirs, glob(pattern)...)
+	}
+	return dirs, complete
+}
+
+// findLastWrite returns when a file in the server's directories was last changed.
 // It looks at each file, so it is much slower than findLastChange.
 func findLastWrite(data string) (last time.Time) {
-	for _, pattern := range []string{"base/*/*", "global/*", "pg_wal/*", "pg_xact/*", "pg_tblspc/*/PG_*/*/*"} {
-		names, _ := fs.Glob(os.DirFS(data), pattern) // the pattern is valid
-		for _, name := range names {
+	dirs, _ := listServerDirs(data)
+	for _, dir := range dirs {
+		entries, _ := os.ReadDir(filepath.Join(data, dir)) // findLastChange reports a missing one
+		for _, e := range entries {
 			var st syscall.Stat_t
-			if syscall.Stat(filepath.Join(data, name), &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFREG {
+			if syscall.Stat(filepath.Join(data, dir, e.Name()), &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFREG {
 				last = laterChange(last, &st)
 			}
 		}
@@ -23,18 +44,18 @@ func findLastWrite(data string) (last time.Time) {
 	return last
 }
 
-// findLastChange returns when a file was last created, renamed or deleted among the server's tables
-// and WAL. It returns false if their directories are missing.
+// findLastChange returns when a file was last created, renamed or deleted in the server's directories.
+// It returns false if one of them is missing.
 func findLastChange(data string) (last time.Time, complete bool) {
-	databases, _ := filepath.Glob(filepath.Join(data, "base", "*")) // a pattern character in data only hides them
-	for _, dir := range append(databases, filepath.Join(data, "base"), filepath.Join(data, "global"), filepath.Join(data, "pg_wal")) {
+	dirs, complete := listServerDirs(data)
+	for _, dir := range dirs {
 		var st syscall.Stat_t
-		if syscall.Stat(dir, &st) != nil {
+		if syscall.Stat(filepath.Join(data, dir), &st) != nil {
 			return last, false
 		}
 		last = laterChange(last, &st)
 	}
-	return last, true
+	return last, complete
 }
 
 // laterChange returns the later of last and a file's change time. It ignores a time in the future, which is

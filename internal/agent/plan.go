@@ -44,9 +44,10 @@ type situation struct {
 
 	busy          bool // an operator's lsnproxy command is working on the data directory
 	toldToStop    bool // someone, such as a fence hook, waits for the suspended server to shut down
-	tampered      bool // another program has changed the stopped server's files
+	tampered      bool // another program has changed the stopped server's files, or some are missing
 	interrupted   bool // an unfinished rejoin forbids starting the server
 	refused       bool // see rejoiner.WasRefused
+	justRejoined  bool // see rejoiner.HasNotRunSinceRejoin
 	skippedWAL    bool // see rejoiner.MayHaveSkipped
 	cannotSkipWAL bool // see rejoiner.CannotSkip
 
@@ -183,7 +184,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case s.server.system == 0:
 		return needPerson, "the data directory has no readable control file; lsnproxy clone fills an empty one"
 	case s.tampered:
-		return needPerson, "another program has changed the stopped server's files; when it has finished, start the server yourself"
+		return needPerson, "another program has changed the stopped server's files, or a tablespace or other directory is missing; when the files are complete, start the server yourself"
 	case s.order.Restored, s.guard.Restored && !current:
 		return needPerson, "the server was restored, and its WAL could replace a follower's: do not start it before another server is the leader"
 	case s.interrupted && hasLeader:
@@ -204,6 +205,8 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the server may have commits that the last leader lacked, and a start can discard them: copy its data directory before you start it yourself"
 	case hasLeader && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
 		return startServer, "it could not be rejoined"
+	case hasLeader && s.startFailed && s.justRejoined && s.server.timeline == s.order.Timeline:
+		return startServer, "it has not started since its rejoin" // each further one could keep another copy, and recreate a dropped slot
 	case hasLeader && s.startFailed:
 		return rejoin, "the server does not start, or could not be rejoined"
 	case hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline:

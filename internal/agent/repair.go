@@ -96,10 +96,10 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.backlog = backlogState{}
 	}
 	s.busy = s.active && !s.server.writable && job.IsBusy()
-	s.interrupted, s.refused = false, false
+	s.interrupted, s.refused, s.justRejoined = false, false, false
 	if s.server.pid == 0 && s.active {
 		s.interrupted, _ = job.Interrupted(ctx) // starting the server checks this again
-		s.refused = rejoiner.WasRefused(r.Data)
+		s.refused, s.justRejoined = rejoiner.WasRefused(r.Data), rejoiner.HasNotRunSinceRejoin(r.Data)
 	}
 	r.updateSkippedWAL(ctx)
 	s.tampered = r.detectTampering()

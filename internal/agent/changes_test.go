@@ -1,0 +1,51 @@
+package agent
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+func TestChangesOutsideBaseAreNoticed(t *testing.T) {
+	remove := func(name string) func() error { return func() error { return os.RemoveAll(name) } }
+	for name, c := range map[string]struct {
+		change  func() error
+		noticed bool
+	}{
+		"nothing":                     {func() error { return nil }, false},
+		"another version's table":     {remove("space/PG_14_1/5/1"), false},
+		"a table in a tablespace":     {remove("space/PG_15_1/5/1"), true},
+		"a database in a tablespace":  {remove("space/PG_15_1/5"), true},
+		"an empty tablespace":         {remove("space/PG_15_1"), true},
+		"a missing tablespace":        {remove("space"), true},
+		"the link to a tablespace":    {remove("data/pg_tblspc/16384"), true},
+		"the status of a transaction": {remove("data/pg_xact/1"), true},
+		"a multixact":                 {remove("data/pg_multixact/members/1"), true},
+		"a prepared transaction":      {remove("data/pg_twophase/1"), true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Chdir(t.TempDir())
+			for _, dir := range []string{
+				"data/base/5", "data/global", "data/pg_wal", "data/pg_xact", "data/pg_multixact/members", "data/pg_twophase",
+				"space/PG_14_1/5", "space/PG_15_1/5",
+			} {
+				must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "1"), nil, 0o600)))
+			}
+			must(t, errors.Join(os.WriteFile("data/PG_VERSION", []byte("15\n"), 0o600),
+				os.Mkdir("data/pg_tblspc", 0o700), os.Symlink("../../space", "data/pg_tblspc/16384")))
+			r := repairer{agent: &agent{Options: Options{Data: "data"}}, quietSince: time.Now()}
+			for last := (time.Time{}); !last.After(r.quietSince); { // file times come from a coarse clock
+				must(t, os.WriteFile("clock", []byte("tick"), 0o600))
+				st, err := os.Stat("clock")
+				must(t, err)
+				last = st.ModTime()
+			}
+			must(t, c.change())
+			if got := r.detectTampering(); got != c.noticed {
+				t.Errorf("noticed: %t", got)
+			}
+		})
+	}
+}
