@@ -53,9 +53,10 @@ func (r *Runner) grantLeaseOnFollower(ctx context.Context, conn *pgx.Conn, n *No
 
 // findFollowerLeaseHolder returns the leader, or the one that is being replaced, if this proxy cannot reach it,
 // and otherwise nil. The second Timeout excludes a leader that has just failed, whose failover a lease would delay.
+// Beside a promoted server, the agent's proof must fail instead: nothing fences that server without an answer from the leader.
 func (in *Input) findFollowerLeaseHolder() *Node {
 	own := in.Sights[0]
-	if n := in.nodeAt(own.Leader); n != nil && n.Seen != 0 && !n.Follower && own.Silent >= 2*in.Timeout {
+	if n := in.nodeAt(own.Leader); n != nil && n.Seen != 0 && !n.Follower && own.Silent >= 2*in.Timeout && !in.hasUnfencedPromotedRival() {
 		return n
 	}
 	return nil

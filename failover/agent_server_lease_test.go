@@ -12,11 +12,12 @@ func TestWhenTheLeadersLeaseIsPublishedOnFollowers(t *testing.T) {
 		change func(in *Input)
 		want   bool
 	}{
-		"it is unreachable":            {func(*Input) {}, true},
-		"it has just failed":           {func(in *Input) { in.Sights[0].Silent = 4 * time.Second }, false},
-		"this proxy has never seen it": {func(in *Input) { in.Nodes[0].Seen = 0 }, false},
-		"a failover has begun":         {func(in *Input) { in.setChange(Failover, Fence, "") }, true},
-		"a target is chosen":           {func(in *Input) { in.setChange(Failover, Promotion, "n2:5432") }, false},
+		"it is unreachable":               {func(*Input) {}, true},
+		"it has just failed":              {func(in *Input) { in.Sights[0].Silent = 4 * time.Second }, false},
+		"this proxy has never seen it":    {func(in *Input) { in.Nodes[0].Seen = 0 }, false},
+		"a failover has begun":            {func(in *Input) { in.setChange(Failover, Fence, "") }, true},
+		"someone has promoted a follower": {func(in *Input) { in.Nodes[1].Follower, in.Nodes[1].Timeline = false, 3 }, false},
+		"a target is chosen":              {func(in *Input) { in.setChange(Failover, Promotion, "n2:5432") }, false},
 	} {
 		in := newAgentInput()
 		in.Nodes[0].Failed = "timeout"

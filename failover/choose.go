@@ -22,6 +22,9 @@ func (in *Input) planFailover() Step {
 	if c.Stall == "" && in.isOldLeaderBack() { // a stalled leader has been reachable all along
 		return in.restoreOldLeader(fmt.Sprintf("%s became reachable again before any follower was promoted", c.Old))
 	}
+	if s, ok := in.planWaitForSilentLeader(); ok {
+		return s
+	}
 	if rival := in.findPromotedRival(); rival != nil {
 		return in.planAdoption(rival)
 	}
@@ -29,9 +32,6 @@ func (in *Input) planFailover() Step {
 		next := *c
 		next.Restored = evidence
 		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &next, "%s has returned without WAL of timeline %d, as after a restore", c.Old, c.Timeline)
-	}
-	if s, ok := in.planWaitForSilentLeader(); ok {
-		return s
 	}
 	var missing []string
 	for i := range in.Nodes {

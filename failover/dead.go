@@ -186,8 +186,8 @@ func (in *Input) explainWorkingLeader(n Node) string {
 		}
 	case recorded && !in.isLeaderUnreachable():
 		return "it is the leader, and a majority of the proxies has not lost contact with it"
-	case recorded && in.followerInContactWith(in.Decree.Leader) != nil:
-		return "it is the leader, and " + in.followerInContactWith(in.Decree.Leader).Address + " still receives its messages"
+	case (recorded || in.isKeptByItsFollowers(n.Address)) && in.followerInContactWith(n.Address) != nil:
+		return "it is the leader, and " + in.followerInContactWith(n.Address).Address + " still receives its messages"
 	}
 	return ""
 }

@@ -51,7 +51,8 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 		}
 		n.Refused = maps.Clone(n.Refused)
 		delete(n.Refused, StopReceiver)
-		n.Seen, n.Quieted, n.Receiving, n.Streaming, n.CatchUpFrom = min(n.Seen, 1)*in.Now, true, false, false, ""
+		n.Seen, n.Receiving, n.Streaming, n.CatchUpFrom = min(n.Seen, 1)*in.Now, false, false, ""
+		n.Quieted, n.QuietedIn = true, in.Decree.Epoch
 	}
 	if in.Mode == Observe {
 		in.Sync, in.RequireAll, in.MaxLost = false, false, ^uint64(0)

@@ -150,10 +150,7 @@ func (in *Input) maxMessageGap(follower *Node) time.Duration {
 func (in *Input) isOldLeaderBack() bool {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if old == nil || !old.isReachable() || old.Follower || old.Regressed || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
-		return false
-	}
-	if in.holdsRestoreAgainst(old) || in.seemsRestored(old, true) {
+	if old == nil || !old.isReachable() || old.Seen < in.Since || !in.mayStillLead(old) {
 		return false
 	}
 	answered := 0
@@ -163,6 +160,12 @@ func (in *Input) isOldLeaderBack() bool {
 		}
 	}
 	return 2*answered > in.Voters
+}
+
+// mayStillLead reports whether the former leader's last health check found it leading its timeline, with all its WAL.
+func (in *Input) mayStillLead(old *Node) bool {
+	return !old.Follower && !old.Regressed && in.inCluster(old) && old.Timeline == in.Decree.Change.Timeline &&
+		!in.holdsRestoreAgainst(old) && !in.seemsRestored(old, true)
 }
 
 // restoreOldLeader aborts a leader change before any node was promoted. It makes the former leader

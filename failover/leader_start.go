@@ -43,16 +43,33 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 func (in *Input) planWaitForSilentLeader() (Step, bool) {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if c.Restored != "" || c.Stall != "" || old == nil || old.Dead || old.Down != 0 {
+	detached := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Quieted && n.QuietedIn == in.Decree.Epoch })
+	if c.Restored != "" || c.Stall != "" || old == nil || old.Dead || detached {
 		return Step{}, false
 	}
-	detached := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Quieted && n.QuietedIn == in.Decree.Epoch })
-	if s, ok := in.planKeepLeaderInContact(old); ok && !detached && !old.isReachable() {
-		return s, true
+	if !old.isReachable() || in.mayStillLead(old) { // it counts as reachable until a check that hangs has timed out
+		if s, ok := in.planKeepLeaderInContact(old); ok {
+			return s, true
+		}
+		for i := range in.Nodes {
+			// Its next check hangs, as when the proxy has lost all servers, and will end within Timeout.
+			if n := &in.Nodes[i]; n.isReachable() && n.Streaming && n.Seen < in.Since && in.Now.Since(n.Seen) > in.Timeout/3 {
+				return Step{Phase: Measure, Node: n.Address, Why: "waiting for a health check of " + n.Address}, true
+			}
+		}
 	}
 	// The old leader may answer this proxy already, but a majority of the voters must reach it.
 	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + ", which may return with its followers"},
-		!old.Follower && in.haveCandidatesJustReturned()
+		old.Down == 0 && !old.Follower && in.haveCandidatesJustReturned()
+}
+
+// isKeptByItsFollowers reports whether a failover waits because they hear from the former leader at address.
+func (in *Input) isKeptByItsFollowers(address string) bool {
+	if c := in.Decree.Change; c == nil || c.Phase != Fence || c.Old != address {
+		return false
+	}
+	s, waits := in.planWaitForSilentLeader()
+	return waits && s.Phase == Agree
 }
 
 // haveCandidatesJustReturned reports whether the failover has lacked a candidate until a moment ago. When a network
@@ -60,7 +77,7 @@ func (in *Input) planWaitForSilentLeader() (Step, bool) {
 func (in *Input) haveCandidatesJustReturned() (found bool) {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.isPromotable(n) {
-			if n.Recovered.Since(in.Since) < in.Timeout || in.Now.Since(n.Recovered) >= in.Timeout {
+			if n.Recovered == 0 || in.Now.Since(n.Recovered) >= in.Timeout {
 				return false
 			}
 			found = true

@@ -238,7 +238,7 @@ func TestFailoverWaitsBrieflyWhenTheNetworkIsRepaired(t *testing.T) {
 		"both followers have just returned":  {func(*Input) {}, true},
 		"only this proxy reaches the leader": {func(in *Input) { in.Nodes[0].Failed = "" }, true},
 		"one has answered for 3 s":           {func(in *Input) { in.Nodes[1].Recovered = secondsAfterStart(97) }, false},
-		"the failover has just begun":        {func(in *Input) { in.Since = secondsAfterStart(98) }, false},
+		"the failover has just begun":        {func(in *Input) { in.Since = secondsAfterStart(98) }, true},
 		"the leader's port is closed":        {func(in *Input) { in.Nodes[0].Down = in.Now }, false},
 	} {
 		in := newAgentInput()
@@ -263,6 +263,11 @@ func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
 	}{
 		"both hear from it":            {func(*Input) {}, Agree, Wait},
 		"the only reachable one does":  {func(in *Input) { in.Nodes[1].Failed = "timeout" }, Agree, Wait},
+		"a firewall resets its port":   {func(in *Input) { in.Nodes[0].Down = in.Now }, Agree, Wait},
+		"the other has been promoted":  {func(in *Input) { in.Nodes[1].Follower, in.Nodes[1].Timeline = false, 3 }, Agree, Wait},
+		"the check of one hangs":       {func(in *Input) { silent(in); in.Since, in.Nodes[2].Seen = in.Now, secondsAfterStart(97) }, Measure, Wait},
+		"its checks are only slow":     {func(in *Input) { silent(in); in.Nodes[2].Seen = secondsAfterStart(98) }, Measure, StopReceiver},
+		"its own check still hangs":    {func(in *Input) { in.Nodes[0].Failed, in.Nodes[0].Seen, in.Since = "", secondsAfterStart(97), in.Now }, Agree, Wait},
 		"neither does":                 {silent, Measure, StopReceiver},
 		"they have only just returned": {func(in *Input) { silent(in); in.Nodes[1].Recovered, in.Nodes[2].Recovered = in.Now, in.Now }, Measure, Wait},
 		"one is detached already":      {func(in *Input) { in.Nodes[2].Quieted, in.Nodes[2].QuietedIn = true, in.Decree.Epoch }, Measure, StopReceiver},
@@ -278,6 +283,9 @@ func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
 		c.change(in)
 		if s := Next(*in); s.Phase != c.phase || s.Do != c.do {
 			t.Errorf("%s: %v in phase %s: %s", name, s.Do, s.Phase, s.Why)
+		}
+		if why := in.explainWorkingLeader(in.Nodes[0]); (why != "") != (c.phase == Agree) {
+			t.Errorf("%s: declaring it dead gives %q", name, why)
 		}
 	}
 }

@@ -30,6 +30,7 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 		return nil
 	}
 	trial := *in
+	trial.hideDeadNodes()
 	trial.Wish = &Wish{To: wish.To, AcceptSlotLoss: true} // the plan judges the slots after a new health check
 	leader := in.nodeAt(in.Decree.Leader)
 	if s := Next(trial); leader == nil || s.Do == Refuse {
@@ -37,7 +38,7 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxCheckpointWait)
 	defer cancel()
-	trial.Decree.Change = in.newLeaderChange(Switchover, "")
+	trial.Decree.Change = trial.newLeaderChange(Switchover, "")
 	trial.Decree.Change.Want = wish.To
 	if target := trial.switchoverTarget(); target != nil {
 		wish.To = target.Address
