@@ -220,6 +220,9 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 		_, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
 		return err
 	})
+	if err == nil {
+		err = j.checkReplayOfBackup(ctx, dir)
+	}
 	if err != nil {
 		return err
 	}

@@ -45,6 +45,7 @@
 //	rewind.go       pg_rewind
 //	orphans.go      files that a crash has left without WAL
 //	skipped_wal.go  a former leader that follows without having replayed its own WAL
+//	database_copy.go  WAL that would damage a rewound server or a base backup
 //	truncate.go     removing WAL that was not replayed
 //	guard.go        crash recovery; keeping a half-changed server from starting
 //	slot.go         the replication slot on the leader

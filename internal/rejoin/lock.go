@@ -104,7 +104,11 @@ func RejoinedAt(data string) time.Time {
 
 // HasNotRunSinceRejoin reports whether no start has reached recovery since the last rejoin. A start that fails
 // before that, as for a missing library, does not depend on the data, so another rejoin cannot help.
-func HasNotRunSinceRejoin(data string) bool { return isNewerThanLastStart(data, rejoinedFile) }
+func HasNotRunSinceRejoin(data string) bool {
+	// Recovery removes the label. A rewind's does not count, because the WAL that it names may be missing.
+	label, _ := os.ReadFile(filepath.Join(data, "backup_label"))
+	return isNewerThanLastStart(data, rejoinedFile) || bytes.Contains(label, []byte("\nBACKUP METHOD: streamed\n"))
+}
 
 // isNewerThanLastStart compares a file with postmaster.opts, which PostgreSQL writes shortly before recovery begins.
 func isNewerThanLastStart(data, name string) bool {

@@ -82,8 +82,9 @@ func (j *job) rewind(ctx context.Context) error {
 		}
 	case rewindDirectly, recoverAndRewind:
 		how = "pg_rewind to " + d.branch.String()
-		if err = j.prepareRewind(ctx, &d, method); err == nil {
-			err = j.runPgRewind(ctx, d)
+		replay := j.newReplayCheck(d.branch)
+		if err = j.prepareRewind(ctx, &d, method, replay); err == nil {
+			err = j.runPgRewind(ctx, d, replay)
 		}
 	}
 	if err != nil {
@@ -104,7 +105,7 @@ func (j *job) rewind(ctx context.Context) error {
 
 // prepareRewind keeps the diverged WAL, and brings both servers into the state that pg_rewind needs.
 // It updates d.orphans if it has to restore WAL.
-func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMethod) error {
+func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMethod, replay *replayCheck) error {
 	if d.control.minRecovery > d.last.end {
 		return cannotRewind(errors.New("the server needs WAL from an earlier leader to become consistent"))
 	}
@@ -124,6 +125,9 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 		return err
 	}
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
+		return err
+	}
+	if err := j.checkReplayAfterRewind(ctx, replay); err != nil {
 		return err
 	}
 	if err := j.leader.ensureTimelineCheckpoint(ctx, j.major); err != nil {
@@ -161,7 +165,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before
 // the segment in which the servers diverged.
-func (j *job) runPgRewind(ctx context.Context, d divergence) error {
+func (j *job) runPgRewind(ctx context.Context, d divergence, replay *replayCheck) error {
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
 	if err := errors.Join(err, ctx.Err(), j.checkRewindable(), j.saveWAL()); err != nil { // also saves the files restored from the archive
 		return err
@@ -195,6 +199,9 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 		return cannotRewind(err)
 	}
 	if err := j.checkLinkedDirsSurvived(spaces); err != nil {
+		return err
+	}
+	if err := j.checkReplayAfterRewind(ctx, replay); err != nil { // for the WAL written meanwhile
 		return err
 	}
 	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.

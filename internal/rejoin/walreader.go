@@ -93,6 +93,40 @@ func (r walRecord) changesFilesDirectly() bool {
 	return false
 }
 
+func (r walRecord) createsTablespace() bool { return r.resourceManager == 5 && r.kind == 0x00 }
+func (r walRecord) dropsTablespace() bool   { return r.resourceManager == 5 && r.kind == 0x10 }
+
+// databaseCopy returns the OIDs of the databases if the record copies a directory (xl_dbase_create_file_copy_rec).
+func (r walRecord) databaseCopy() (to, from uint32, ok bool) {
+	if r.resourceManager != 4 || r.kind != 0x00 {
+		return 0, 0, false
+	}
+	data := r.prefix[r.mainDataOffset():]
+	return binary.NativeEndian.Uint32(data), binary.NativeEndian.Uint32(data[8:]), true
+}
+
+// changedDatabase returns the OID of the database that the record creates or drops, or whose page it changes first, or else 0.
+func (r walRecord) changedDatabase(major int) uint32 {
+	const maxBlockID, hasImage, hasHole = 32, 0x10, 0x01
+	switch {
+	case r.resourceManager == 4:
+		return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset():])
+	case r.size == recordHeaderSize || r.prefix[0] > maxBlockID:
+		return 0
+	}
+	at := 4 // XLogRecordBlockHeader
+	if r.prefix[1]&hasImage != 0 {
+		compressed := byte(0x1C)
+		if major < 15 {
+			compressed = 0x02
+		}
+		if at += 5; r.prefix[8]&hasHole != 0 && r.prefix[8]&compressed != 0 {
+			at += 2
+		}
+	}
+	return binary.NativeEndian.Uint32(r.prefix[at+4:]) // the tablespace comes first
+}
+
 // isEmptyMessage reports whether the record is a logical message without content.
 func (r walRecord) isEmptyMessage() bool { return r.resourceManager == 21 && r.size <= 64 }
 
