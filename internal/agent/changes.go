@@ -10,29 +10,44 @@ import (
 	"time"
 )
 
-// listServerDirs returns the directories of the server's tables, WAL and transaction status. It returns false if one
-// that the server needs is missing. PostgreSQL starts without a tablespace's files, and replay then creates them empty.
-func listServerDirs(data string) (dirs []string, complete bool) {
+// listServerDirs returns the directories of the server's tables, WAL and transaction status, relative to data.
+func listServerDirs(data string) []string {
+	dirs, own := []string{"base", "global", "pg_wal"}, "pg_tblspc/*/"+versionDirPattern(data)
+	for _, pattern := range []string{"base/*", "pg_xact", "pg_multixact/*", "pg_twophase", "pg_tblspc", own, own + "/*"} {
+		dirs = append(dirs, globIn(data, pattern)...)
+	}
+	return dirs
+}
+
+// versionDirPattern matches the server's own directory in a tablespace, whose location a server of another version may share.
+func versionDirPattern(data string) string {
 	version, _ := os.ReadFile(filepath.Join(data, "PG_VERSION")) // without it, no tablespace is found
-	own := "/PG_" + strings.TrimSpace(string(version)) + "_*"    // a server of another version may share the location
-	glob := func(pattern string) []string {
-		names, _ := fs.Glob(os.DirFS(data), pattern) // a damaged PG_VERSION matches nothing
-		return names
+	return "PG_" + strings.TrimSpace(string(version)) + "_*"
+}
+
+func globIn(dir, pattern string) []string {
+	names, _ := fs.Glob(os.DirFS(dir), pattern) // a damaged PG_VERSION matches nothing
+	return names
+}
+
+// hasLostTablespace reports whether a tablespace has vanished since the server stopped. PostgreSQL would start, and replay
+// would create empty tables there. One that was never seen may be only for temporary files, on a disk that a reboot empties.
+func (r *repairer) hasLostTablespace(inUse bool) (lost bool) {
+	var seen []string
+	for _, link := range globIn(r.Data, "pg_tblspc/*") {
+		present := len(globIn(r.Data, link+"/"+versionDirPattern(r.Data))) > 0
+		if present || !inUse && slices.Contains(r.tablespaces, link) {
+			seen, lost = append(seen, link), lost || !present
+		}
 	}
-	links := glob("pg_tblspc/[0-9]*")
-	complete = !slices.ContainsFunc(links, func(link string) bool { return len(glob(link+own)) == 0 })
-	dirs = []string{"base", "global", "pg_wal"}
-	for _, pattern := range []string{"base/*", "pg_xact", "pg_multixact/*", "pg_twophase", "pg_tblspc", "pg_tblspc/*" + own, "pg_tblspc/*" + own + "/*"} {
-		dirs = append(dirs, glob(pattern)...)
-	}
-	return dirs, complete
+	r.tablespaces = seen
+	return lost
 }
 
 // findLastWrite returns when a file in the server's directories was last changed.
 // It looks at each file, so it is much slower than findLastChange.
 func findLastWrite(data string) (last time.Time) {
-	dirs, _ := listServerDirs(data)
-	for _, dir := range dirs {
+	for _, dir := range listServerDirs(data) {
 		entries, _ := os.ReadDir(filepath.Join(data, dir)) // findLastChange reports a missing one
 		for _, e := range entries {
 			var st syscall.Stat_t
@@ -47,15 +62,14 @@ func findLastWrite(data string) (last time.Time) {
 // findLastChange returns when a file was last created, renamed or deleted in the server's directories.
 // It returns false if one of them is missing.
 func findLastChange(data string) (last time.Time, complete bool) {
-	dirs, complete := listServerDirs(data)
-	for _, dir := range dirs {
+	for _, dir := range listServerDirs(data) {
 		var st syscall.Stat_t
 		if syscall.Stat(filepath.Join(data, dir), &st) != nil {
 			return last, false
 		}
 		last = laterChange(last, &st)
 	}
-	return last, complete
+	return last, true
 }
 
 // laterChange returns the later of last and a file's change time. It ignores a time in the future, which is

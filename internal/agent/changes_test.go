@@ -42,9 +42,17 @@ func TestChangesOutsideBaseAreNoticed(t *testing.T) {
 				must(t, err)
 				last = st.ModTime()
 			}
+			if r.detectTampering() {
+				t.Fatal("nothing has changed yet")
+			}
 			must(t, c.change())
 			if got := r.detectTampering(); got != c.noticed {
 				t.Errorf("noticed: %t", got)
+			}
+			for _, r.situation.server.pid = range []int{1, 0, 0} {
+				if r.detectTampering() {
+					t.Error("the change counts although the server has run since")
+				}
 			}
 		})
 	}

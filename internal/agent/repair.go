@@ -35,6 +35,8 @@ type repairer struct {
 	rebuilding bool      // at the last look, an lsnproxy command was working on files that another program had changed
 	lastWrite  time.Time // the result of findLastWrite before the latest attempt to use the stopped server's files
 
+	tablespaces []string // the links whose directories hasLostTablespace expects
+
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
 	checkedStart bool                 // checkStart has passed since the situation was last updated
@@ -136,13 +138,14 @@ func (r *repairer) detectTampering() bool {
 	if r.rebuilding = s.tampered && s.busy && s.server.pid == 0; r.rebuilding {
 		return true // the command may fail, and leave the files as they are
 	}
+	lost := r.hasLostTablespace(s.server.pid != 0 || s.busy || s.interrupted || rebuilt)
 	if s.server.pid != 0 || s.busy || r.processes || rebuilt {
 		r.processes = s.server.pid != 0 || s.busy || len(identifyDirectory(r.Data).findServerProcesses()) > 0
 		r.quietSince = time.Now()
-		return false
+		return lost
 	}
 	last, complete := findLastChange(r.Data)
-	return !complete && !s.interrupted || r.isForeignChange(last) || r.isForeignChange(r.lastWrite)
+	return lost || !complete && !s.interrupted || r.isForeignChange(last) || r.isForeignChange(r.lastWrite)
 }
 
 func (r *repairer) isForeignChange(at time.Time) bool {
