@@ -43,7 +43,7 @@ func (c *stateMachine) becomeOnlyVoter(check func(Decree) error) error {
 	case id != "":
 		return fmt.Errorf("%s is the coordinator: use lsnproxy voter remove to remove the lost voters", id)
 	case len(present) > len(absent):
-		return fmt.Errorf("a majority of the voters is present (%s) and will elect a coordinator", strings.Join(present, ", "))
+		return fmt.Errorf("a majority of the voters is present (%s) and will elect a coordinator; if one of them has just failed, try again in 15 s", strings.Join(present, ", "))
 	case c.findMemberOfOtherCluster() != "":
 		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then run lsnproxy voter add %s", c.findMemberOfOtherCluster(), c.self.id)
 	case len(c.knownVoters()) == 0 && slices.ContainsFunc(sortedPeers(c.members), func(p peer) bool { return !p.gone && p.cluster == c.self.cluster }):

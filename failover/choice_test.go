@@ -431,7 +431,7 @@ func TestHungReceiverIsNotSkippedIfNoOtherFollowerHasItsWAL(t *testing.T) {
 		for i, end := range []lsn.LSN{c.old, 800, c.third} {
 			n := &in.Nodes[i]
 			n.Follower, n.Quieted, n.Seen, n.Received, n.Replayed = end != 0, true, in.Now, end, end
-			n.Receiving, n.QuietedIn = i == 1 || i == 2 && c.thirdHangs, in.Decree.Epoch
+			n.Receiving, n.Heard = i == 1 || i == 2 && c.thirdHangs, time.Minute
 		}
 		if c.old == 0 {
 			in.Nodes[0].Failed = "it was restored"

@@ -22,7 +22,7 @@ func (in *Input) planFailover() Step {
 	if c.Stall == "" && in.isOldLeaderBack() { // a stalled leader has been reachable all along
 		return in.restoreOldLeader(fmt.Sprintf("%s became reachable again before any follower was promoted", c.Old))
 	}
-	if s, ok := in.planWaitForSilentLeader(); ok {
+	if s, ok := in.planKeepSilentLeader(); ok {
 		return s
 	}
 	if rival := in.findPromotedRival(); rival != nil {

@@ -186,7 +186,7 @@ func (in *Input) explainWorkingLeader(n Node) string {
 		}
 	case recorded && !in.isLeaderUnreachable():
 		return "it is the leader, and a majority of the proxies has not lost contact with it"
-	case (recorded || in.isKeptByItsFollowers(n.Address)) && in.followerInContactWith(n.Address) != nil:
+	case recorded && in.followerInContactWith(n.Address) != nil:
 		return "it is the leader, and " + in.followerInContactWith(n.Address).Address + " still receives its messages"
 	}
 	return ""

@@ -51,8 +51,8 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 		}
 		n.Refused = maps.Clone(n.Refused)
 		delete(n.Refused, StopReceiver)
-		n.Seen, n.Receiving, n.Streaming, n.CatchUpFrom = min(n.Seen, 1)*in.Now, false, false, ""
-		n.Quieted, n.QuietedIn = true, in.Decree.Epoch
+		n.Seen, n.Quieted, n.Receiving, n.Streaming, n.CatchUpFrom = min(n.Seen, 1)*in.Now, true, false, false, ""
+		n.Recovered = 0 // the wait for a silent leader does not change the outcome
 	}
 	if in.Mode == Observe {
 		in.Sync, in.RequireAll, in.MaxLost = false, false, ^uint64(0)

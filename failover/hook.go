@@ -119,8 +119,8 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 		}
 	}
 	event := r.newHookEvent(s, in)
-	begins := s.Do == Decide && s.Decree.Change != nil && s.Decree.Change.Trigger == Failover
-	if in.Decree.Leader != "" && (begins || s.Phase == Suspect || s.Phase == Agree || s.Phase == Postponed) {
+	begins := s.Do == Decide && s.Decree.Change != nil && s.Decree.Change.Trigger == Failover && in.Decree.Leader != ""
+	if begins || s.Phase == Suspect || s.Phase == Agree || s.Phase == Postponed {
 		event.Hook, event.Node = "suspect", in.Decree.Leader
 		once("suspect", event)
 	}

@@ -115,7 +115,7 @@ func (in *Input) countVotersUnableToReachLeader(leader string) int {
 // sends keepalives for as long as a logical consumer holds up the shutdown.
 func (in *Input) followerInContactWith(address string) *Node {
 	leader := in.nodeAt(address)
-	stopping := leader != nil && strings.Contains(leader.Failed, "SQLSTATE "+sqlstate.CannotConnectNow)
+	stopping := leader != nil && leader.isStartingOrStopping()
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if !n.isReachable() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
@@ -132,6 +132,10 @@ func (in *Input) followerInContactWith(address string) *Node {
 		}
 	}
 	return nil
+}
+
+func (n *Node) isStartingOrStopping() bool {
+	return strings.Contains(n.Failed, "SQLSTATE "+sqlstate.CannotConnectNow)
 }
 
 // maxMessageGap returns how old a follower's last message from the leader may be and still prove that

@@ -37,19 +37,19 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + " to start"}, first != 0 && in.Now.Since(first) < in.Timeout
 }
 
-// planWaitForSilentLeader returns a Step if the former leader may only be cut off from the proxies. A failover can
-// begin while they reach no follower either, and then has no evidence that the leader has failed. The wait comes
+// planKeepSilentLeader returns a Step if the former leader may only be cut off from the proxies. A failover can
+// begin while they reach no follower either, and then has no evidence that the leader has failed. This comes
 // before the followers are detached, because the leader's commits would then reach none of them.
-func (in *Input) planWaitForSilentLeader() (Step, bool) {
+func (in *Input) planKeepSilentLeader() (Step, bool) {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	detached := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Quieted && n.QuietedIn == in.Decree.Epoch })
-	if c.Restored != "" || c.Stall != "" || old == nil || old.Dead || detached {
+	if c.Restored != "" || c.Stall != "" || old == nil || old.Dead || old.Follower {
 		return Step{}, false
 	}
-	if !old.isReachable() || in.mayStillLead(old) { // it counts as reachable until a check that hangs has timed out
-		if s, ok := in.planKeepLeaderInContact(old); ok {
-			return s, true
+	// A switchover, or an earlier target, may have fenced it. It counts as reachable until a check that hangs has timed out.
+	if c.Want == "" && c.Covered == 0 && !old.Fenced && !old.isStartingOrStopping() && (!old.isReachable() || in.mayStillLead(old)) {
+		if s, ok := in.planKeepLeaderInContact(old); ok { // the failover must not wait instead: what it has recorded would become outdated
+			return in.restoreOldLeader(s.Why), true
 		}
 		for i := range in.Nodes {
 			// Its next check hangs, as when the proxy has lost all servers, and will end within Timeout.
@@ -60,16 +60,7 @@ func (in *Input) planWaitForSilentLeader() (Step, bool) {
 	}
 	// The old leader may answer this proxy already, but a majority of the voters must reach it.
 	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + ", which may return with its followers"},
-		old.Down == 0 && !old.Follower && in.haveCandidatesJustReturned()
-}
-
-// isKeptByItsFollowers reports whether a failover waits because they hear from the former leader at address.
-func (in *Input) isKeptByItsFollowers(address string) bool {
-	if c := in.Decree.Change; c == nil || c.Phase != Fence || c.Old != address {
-		return false
-	}
-	s, waits := in.planWaitForSilentLeader()
-	return waits && s.Phase == Agree
+		old.Down == 0 && in.haveCandidatesJustReturned()
 }
 
 // haveCandidatesJustReturned reports whether the failover has lacked a candidate until a moment ago. When a network

@@ -247,7 +247,7 @@ func TestFailoverWaitsBrieflyWhenTheNetworkIsRepaired(t *testing.T) {
 		in.Nodes[1].Recovered, in.Nodes[2].Recovered = in.Now, in.Now
 		in.Nodes[1].Heard, in.Nodes[2].Heard = time.Minute, time.Minute
 		c.change(in)
-		if _, waits := in.planWaitForSilentLeader(); waits != c.waits {
+		if _, waits := in.planKeepSilentLeader(); waits != c.waits {
 			t.Errorf("%s: waits is %t", name, waits)
 		}
 	}
@@ -261,31 +261,34 @@ func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
 		phase  Phase
 		do     Do
 	}{
-		"both hear from it":            {func(*Input) {}, Agree, Wait},
-		"the only reachable one does":  {func(in *Input) { in.Nodes[1].Failed = "timeout" }, Agree, Wait},
-		"a firewall resets its port":   {func(in *Input) { in.Nodes[0].Down = in.Now }, Agree, Wait},
-		"the other has been promoted":  {func(in *Input) { in.Nodes[1].Follower, in.Nodes[1].Timeline = false, 3 }, Agree, Wait},
+		"both hear from it":            {func(*Input) {}, Publish, Decide},
+		"the only reachable one does":  {func(in *Input) { in.Nodes[1].Failed = "timeout" }, Publish, Decide},
+		"a firewall resets its port":   {func(in *Input) { in.Nodes[0].Down = in.Now }, Publish, Decide},
+		"the other has been promoted":  {func(in *Input) { in.Nodes[1].Follower, in.Nodes[1].Timeline = false, 3 }, Publish, Decide},
 		"the check of one hangs":       {func(in *Input) { silent(in); in.Since, in.Nodes[2].Seen = in.Now, secondsAfterStart(97) }, Measure, Wait},
 		"its checks are only slow":     {func(in *Input) { silent(in); in.Nodes[2].Seen = secondsAfterStart(98) }, Measure, StopReceiver},
-		"its own check still hangs":    {func(in *Input) { in.Nodes[0].Failed, in.Nodes[0].Seen, in.Since = "", secondsAfterStart(97), in.Now }, Agree, Wait},
+		"its own check still hangs":    {func(in *Input) { in.Nodes[0].Failed, in.Nodes[0].Seen, in.Since = "", secondsAfterStart(97), in.Now }, Publish, Decide},
 		"neither does":                 {silent, Measure, StopReceiver},
 		"they have only just returned": {func(in *Input) { silent(in); in.Nodes[1].Recovered, in.Nodes[2].Recovered = in.Now, in.Now }, Measure, Wait},
-		"one is detached already":      {func(in *Input) { in.Nodes[2].Quieted, in.Nodes[2].QuietedIn = true, in.Decree.Epoch }, Measure, StopReceiver},
-		"it runs as a follower":        {func(in *Input) { in.Nodes[0].InRecovery = true }, Measure, StopReceiver},
-		"it cannot commit":             {func(in *Input) { in.Decree.Change.Stall = CauseWALFlush }, Measure, StopReceiver},
-		"it was restored":              {func(in *Input) { in.Decree.Change.Restored = restoreSeen }, Measure, StopReceiver},
-		"it was declared dead":         {func(in *Input) { in.Nodes[0].Dead = true }, Measure, StopReceiver},
+		"one is detached already":      {func(in *Input) { in.Nodes[2].Quieted, in.Nodes[2].Streaming = true, false }, Publish, Decide},
+		"the only candidate has just returned": {func(in *Input) {
+			silent(in)
+			in.Nodes[1].Recovered, in.Nodes[2].Priority, in.Nodes[2].Quieted = in.Now, NeverPromote, true
+		}, Measure, Wait},
+		"it began as a switchover": {func(in *Input) { in.Decree.Change.Want = "n2:5432" }, Measure, StopReceiver},
+		"it shuts down":            {func(in *Input) { in.Nodes[0].Failed, in.Nodes[1].streamedAt = "SQLSTATE 57P03", in.Now }, Measure, StopReceiver},
+		"it runs as a follower":    {func(in *Input) { in.Nodes[0].InRecovery = true }, Measure, StopReceiver},
+		"it cannot commit":         {func(in *Input) { in.Decree.Change.Stall = CauseWALFlush }, Measure, StopReceiver},
+		"it was restored":          {func(in *Input) { in.Decree.Change.Restored = restoreSeen }, Measure, StopReceiver},
+		"it was declared dead":     {func(in *Input) { in.Nodes[0].Dead = true }, Measure, StopReceiver},
 	} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
 		in.Decree.Change.End, in.Nodes[0].Failed = 1, "timeout"
 		in.Nodes[1].Sender, in.Nodes[2].Sender = "n1:5432", "n1:5432"
 		c.change(in)
-		if s := Next(*in); s.Phase != c.phase || s.Do != c.do {
+		if s := Next(*in); s.Phase != c.phase || s.Do != c.do || s.Do == Decide && s.Decree.Leader != "n1:5432" {
 			t.Errorf("%s: %v in phase %s: %s", name, s.Do, s.Phase, s.Why)
-		}
-		if why := in.explainWorkingLeader(in.Nodes[0]); (why != "") != (c.phase == Agree) {
-			t.Errorf("%s: declaring it dead gives %q", name, why)
 		}
 	}
 }

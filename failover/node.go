@@ -72,6 +72,7 @@ type Node struct {
 	Quieted       bool             // a proxy has stopped the follower's WAL receiver by changing primary_conninfo
 	QuietedIn     uint64           // the epoch in which the follower's WAL receiver was stopped
 	Alone         topology.Instant // when the follower stopped streaming; 0 while it streams
+	lastStreaming topology.Instant // the latest check at which it streamed
 	Streaming     bool             // the follower's WAL receiver is streaming
 	Receiving     bool             // the follower's WAL receiver is connected, whether or not it streams
 	Heard         time.Duration    // age of the WAL receiver's last message; valid only while the receiver is connected
@@ -183,6 +184,9 @@ func (n Node) After(was *Node) Node {
 	}
 	if n.streamedAt = n.Seen; n.streamed == was.streamed {
 		n.streamedAt = was.streamedAt
+	}
+	if n.lastStreaming = was.lastStreaming; n.Streaming {
+		n.lastStreaming = n.Seen
 	}
 	if n.Still == 0 || n.Received != was.Received {
 		n.Still = n.Seen

@@ -316,7 +316,8 @@ func (in *Input) possiblyReconnectedStandbys(c *Change) (all []Standby) {
 
 func (in *Input) mayHaveReconnected(n, formerLeader *Node) bool {
 	switch {
-	case n.mayHaveStreamedFromLeader(formerLeader.Address, formerLeader.Led, in.Nodes):
+	case n.mayHaveStreamedFromLeader(formerLeader.Address, formerLeader.Led, in.Nodes),
+		n.lastStreaming > formerLeader.Led && !n.streamsFromNonLeader(formerLeader.Address, in.Nodes): // it may have lost the leader since
 		return true
 	case n.isReachable(), n.Down != 0 && n.Down <= formerLeader.Led:
 		return false // the node was not streaming, or its port was closed the whole time

@@ -359,3 +359,19 @@ func (nonCoordinator) State() *election.State {
 func (nonCoordinator) IsFenced(uint64) bool         { return false }
 func (nonCoordinator) Reports() []election.Report   { return nil }
 func (nonCoordinator) Report(json.RawMessage) error { return nil }
+
+func TestStandbyThatStreamedAfterTheLeadersLastCheckMayHaveCommits(t *testing.T) {
+	for streamedAt, want := range map[float64]bool{80: false, 95: true} {
+		in := newAgentInput()
+		old, n := &in.Nodes[0], in.Nodes[2]
+		old.Led, n.Seen = secondsAfterStart(90), secondsAfterStart(streamedAt)
+		n = n.After(new(Node))
+		next := in.Nodes[2]
+		next.Streaming = false
+		n = next.After(&n).Without(in.Now, Closed, "refused")
+		in.Voters, in.Sights = 1, make([]Sight, 1)
+		if got := in.mayHaveReconnected(&n, old); got != want {
+			t.Errorf("after it streamed at %v s: %t", streamedAt, got)
+		}
+	}
+}
