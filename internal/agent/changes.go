@@ -2,12 +2,15 @@ package agent
 
 import (
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
 // listServerDirs returns the directories of the server's tables, WAL and transaction status, relative to data.
@@ -30,18 +33,45 @@ func globIn(dir, pattern string) []string {
 	return names
 }
 
-// hasLostTablespace reports whether a tablespace has vanished since the server stopped. PostgreSQL would start, and replay
-// would create empty tables there. One that was never seen may be only for temporary files, on a disk that a reboot empties.
-func (r *repairer) hasLostTablespace(inUse bool) (lost bool) {
-	var seen []string
-	for _, link := range globIn(r.Data, "pg_tblspc/*") {
-		present := len(globIn(r.Data, link+"/"+versionDirPattern(r.Data))) > 0
-		if present || !inUse && slices.Contains(r.tablespaces, link) {
-			seen, lost = append(seen, link), lost || !present
+// knownDirs remembers the directories that may be on other volumes. An unmount, or the rename of a
+// parent, replaces their files without changing the time of any of them.
+type knownDirs struct {
+	pid        int                    // the latest postmaster
+	rejoinedAt time.Time              // see rejoiner.RejoinedAt
+	byEntry    map[string]os.FileInfo // for a tablespace's link, the server's own directory there
+}
+
+// update reports whether a directory of the stopped server has vanished or been replaced. PostgreSQL would start, and replay
+// would create empty tables there. A tablespace that was never seen may be only for temporary files, on a disk that a reboot empties.
+func (k *knownDirs) update(data string, pid int) (changed bool) {
+	if at := rejoiner.RejoinedAt(data); k.byEntry == nil || pid != 0 && pid != k.pid || !at.Equal(k.rejoinedAt) {
+		*k = knownDirs{pid, at, map[string]os.FileInfo{}}
+	}
+	entries := append(globIn(data, "pg_tblspc/*"), "base", "pg_wal")
+	maps.DeleteFunc(k.byEntry, func(entry string, _ os.FileInfo) bool { return !slices.Contains(entries, entry) })
+	for _, entry := range entries {
+		if was, known := k.byEntry[entry]; !known {
+			if now := statOwnDir(data, entry); now != nil {
+				k.byEntry[entry] = now
+			}
+		} else if pid == 0 { // a volume that hangs must not hold up the repairs of a running server
+			changed = changed || !os.SameFile(was, statOwnDir(data, entry))
 		}
 	}
-	r.tablespaces = seen
-	return lost
+	return changed
+}
+
+// statOwnDir returns nil if the directory is missing.
+func statOwnDir(data, entry string) os.FileInfo {
+	if strings.HasPrefix(entry, "pg_tblspc/") {
+		entry += "/" + versionDirPattern(data)
+	}
+	for _, name := range globIn(data, entry) {
+		if info, err := os.Stat(filepath.Join(data, name)); err == nil {
+			return info
+		}
+	}
+	return nil
 }
 
 // findLastWrite returns when a file in the server's directories was last changed.

@@ -14,22 +14,23 @@ func TestChangesOutsideBaseAreNoticed(t *testing.T) {
 		change  func() error
 		noticed bool
 	}{
-		"nothing":                     {func() error { return nil }, false},
-		"another version's table":     {remove("space/PG_14_1/5/1"), false},
-		"a table in a tablespace":     {remove("space/PG_15_1/5/1"), true},
-		"a database in a tablespace":  {remove("space/PG_15_1/5"), true},
-		"an empty tablespace":         {remove("space/PG_15_1"), true},
-		"a missing tablespace":        {remove("space"), true},
-		"the link to a tablespace":    {remove("data/pg_tblspc/16384"), true},
-		"the status of a transaction": {remove("data/pg_xact/1"), true},
-		"a multixact":                 {remove("data/pg_multixact/members/1"), true},
-		"a prepared transaction":      {remove("data/pg_twophase/1"), true},
+		"nothing":                      {func() error { return nil }, false},
+		"another version's table":      {remove("space/PG_14_1/5/1"), false},
+		"a table in a tablespace":      {remove("space/PG_15_1/5/1"), true},
+		"a database in a tablespace":   {remove("space/PG_15_1/5"), true},
+		"an empty tablespace":          {remove("space/PG_15_1"), true},
+		"a missing tablespace":         {remove("space"), true},
+		"a tablespace that is swapped": {func() error { return errors.Join(os.Rename("space", "old"), os.Rename("staged", "space")) }, true},
+		"the link to a tablespace":     {remove("data/pg_tblspc/16384"), true},
+		"the status of a transaction":  {remove("data/pg_xact/1"), true},
+		"a multixact":                  {remove("data/pg_multixact/members/1"), true},
+		"a prepared transaction":       {remove("data/pg_twophase/1"), true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
 			for _, dir := range []string{
 				"data/base/5", "data/global", "data/pg_wal", "data/pg_xact", "data/pg_multixact/members", "data/pg_twophase",
-				"space/PG_14_1/5", "space/PG_15_1/5",
+				"space/PG_14_1/5", "space/PG_15_1/5", "staged/PG_15_1/5",
 			} {
 				must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "1"), nil, 0o600)))
 			}
@@ -55,5 +56,18 @@ func TestChangesOutsideBaseAreNoticed(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The agent's view of the postmaster can be older than its view of the directory.
+func TestTablespaceThatVanishesAsTheServerStopsIsNoticed(t *testing.T) {
+	data := t.TempDir()
+	own := filepath.Join(data, "pg_tblspc/16384/PG_15_1")
+	must(t, errors.Join(os.MkdirAll(own, 0o700), os.WriteFile(filepath.Join(data, "PG_VERSION"), []byte("15"), 0o600)))
+	var k knownDirs
+	k.update(data, 7)
+	must(t, os.Remove(own))
+	if k.update(data, 7); !k.update(data, 0) {
+		t.Error("it is forgotten")
 	}
 }

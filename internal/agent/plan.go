@@ -47,7 +47,7 @@ type situation struct {
 	tampered      bool // another program has changed the stopped server's files, or some are missing
 	interrupted   bool // an unfinished rejoin forbids starting the server
 	refused       bool // see rejoiner.WasRefused
-	justRejoined  bool // see rejoiner.HasNotRunSinceRejoin
+	justCopied    bool // see rejoiner.IsUnstartedBackup
 	skippedWAL    bool // see rejoiner.MayHaveSkipped
 	cannotSkipWAL bool // see rejoiner.CannotSkip
 
@@ -205,8 +205,8 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the server may have commits that the last leader lacked, and a start can discard them: copy its data directory before you start it yourself"
 	case hasLeader && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
 		return startServer, "it could not be rejoined"
-	case hasLeader && s.startFailed && s.justRejoined && s.server.timeline == s.order.Timeline:
-		return startServer, "it has not started since its rejoin" // each further one could keep another copy, and recreate a dropped slot
+	case hasLeader && s.startFailed && s.justCopied && s.server.timeline == s.order.Timeline:
+		return startServer, "it has not started since its base backup" // each further rejoin could keep another copy
 	case hasLeader && s.startFailed:
 		return rejoin, "the server does not start, or could not be rejoined"
 	case hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline:

@@ -147,8 +147,8 @@ func TestPlanRepair(t *testing.T) {
 		{"a stopped follower that was ahead", changes{stopped, follower, replaced, func(s *situation) { s.order.WasAhead = true }}, needPerson},
 		{"a follower that was ahead", changes{running, follower, replaced, func(s *situation) { s.order.WasAhead, s.order.Rejoin = true, "stuck" }}, needPerson},
 		{"a follower that does not start", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.server.timeline = true, 2 }}, rejoin},
-		{"the same, just after a rejoin", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.justRejoined, s.server.timeline = true, true, 2 }}, startServer},
-		{"the same, on an older timeline", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.justRejoined = true, true }}, rejoin},
+		{"the same, just after a base backup", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.justCopied, s.server.timeline = true, true, 2 }}, startServer},
+		{"the same, on an older timeline", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.justCopied = true, true }}, rejoin},
 		{"a follower that neither starts nor rejoins", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.cannotRejoin, s.server.timeline = true, true, 2 }}, startServer},
 		{"a diverged follower", changes{running, follower, replaced, func(s *situation) { s.order.Rejoin = "diverged" }}, rejoin},
 		{"advice from before the last rejoin", changes{running, follower, replaced, func(s *situation) { s.order.Rejoin, s.repairedAt = "diverged", now }}, doNothing},
@@ -189,7 +189,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 	for range 200_000 {
 		s := &situation{
 			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely(), Promoted: unlikely(), Restored: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
-			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(), refused: unlikely(), justRejoined: unlikely(), cannotRejoin: unlikely(),
+			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(), refused: unlikely(), justCopied: unlikely(), cannotRejoin: unlikely(),
 			backlog: backlogState{marked: either(), stoppedPID: random.IntN(2)}, owesGuard: either(), guardedInWindow: either(),
 			state: state{
 				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1, lastPID: 1,

@@ -35,7 +35,7 @@ type repairer struct {
 	rebuilding bool      // at the last look, an lsnproxy command was working on files that another program had changed
 	lastWrite  time.Time // the result of findLastWrite before the latest attempt to use the stopped server's files
 
-	tablespaces []string // the links whose directories hasLostTablespace expects
+	dirs knownDirs
 
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
@@ -98,10 +98,10 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.backlog = backlogState{}
 	}
 	s.busy = s.active && !s.server.writable && job.IsBusy()
-	s.interrupted, s.refused, s.justRejoined = false, false, false
+	s.interrupted, s.refused, s.justCopied = false, false, false
 	if s.server.pid == 0 && s.active {
 		s.interrupted, _ = job.Interrupted(ctx) // starting the server checks this again
-		s.refused, s.justRejoined = rejoiner.WasRefused(r.Data), rejoiner.HasNotRunSinceRejoin(r.Data)
+		s.refused, s.justCopied = rejoiner.WasRefused(r.Data), rejoiner.IsUnstartedBackup(r.Data)
 	}
 	r.updateSkippedWAL(ctx)
 	s.tampered = r.detectTampering()
@@ -138,14 +138,14 @@ func (r *repairer) detectTampering() bool {
 	if r.rebuilding = s.tampered && s.busy && s.server.pid == 0; r.rebuilding {
 		return true // the command may fail, and leave the files as they are
 	}
-	lost := r.hasLostTablespace(s.server.pid != 0 || s.busy || s.interrupted || rebuilt)
+	replaced := r.dirs.update(r.Data, s.server.pid) && !s.busy && !s.interrupted
 	if s.server.pid != 0 || s.busy || r.processes || rebuilt {
 		r.processes = s.server.pid != 0 || s.busy || len(identifyDirectory(r.Data).findServerProcesses()) > 0
 		r.quietSince = time.Now()
-		return lost
+		return replaced
 	}
 	last, complete := findLastChange(r.Data)
-	return lost || !complete && !s.interrupted || r.isForeignChange(last) || r.isForeignChange(r.lastWrite)
+	return replaced || !complete && !s.interrupted || r.isForeignChange(last) || r.isForeignChange(r.lastWrite)
 }
 
 func (r *repairer) isForeignChange(at time.Time) bool {

@@ -220,10 +220,18 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 		_, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
 		return err
 	})
-	if err == nil {
-		err = j.checkReplayOfBackup(ctx, dir)
-	}
 	if err != nil {
+		return err
+	}
+	if err := j.checkReplayOfBackup(ctx, dir); err != nil {
+		for _, s := range tablespaces { // pg_basebackup has found them empty
+			entries, _ := os.ReadDir(s.localDir)
+			for _, e := range entries {
+				if isServersEntry(e.Name(), j.major) {
+					err = errors.Join(err, os.RemoveAll(filepath.Join(s.localDir, e.Name())))
+				}
+			}
+		}
 		return err
 	}
 	return (&localServer{Rejoin: j.Rejoin, data: dir}).markCopiedWAL()

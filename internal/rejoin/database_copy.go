@@ -6,13 +6,14 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// After a rewind or a base backup, replay runs over files that are newer than the WAL. ALTER DATABASE ... SET TABLESPACE and
+// After a rewind, a base backup or a crash, replay runs over files that are newer than the WAL. ALTER DATABASE ... SET TABLESPACE and
 // CREATE DATABASE with FILE_COPY log only that a directory is copied. Their replay deletes the destination and copies the
 // source as it is then, so the database ends up empty, or with its template's later rows.
 
@@ -48,22 +49,44 @@ func (c *replayCheck) visit(r walRecord) {
 
 // checkReplayOfBackup fails if the WAL of the base backup in dir would damage it.
 func (j *job) checkReplayOfBackup(ctx context.Context, dir string) error {
-	backup := &job{localServer: &localServer{Rejoin: j.Rejoin, data: dir}}
+	backup := &job{localServer: &localServer{Rejoin: j.Rejoin, data: dir, major: j.major}}
 	control, err := backup.readControlData(ctx)
 	if err != nil {
 		return err
 	}
 	backup.walFormat = control.walFormat
-	wal, closeWAL := backup.openLocalWAL(history{{id: control.checkpointTimeline, end: noEnd}})
-	defer closeWAL()
-	c := j.newReplayCheck(control.redo)
-	if _, err := wal.readToEnd(ctx, c.next, c.visit); err != nil {
+	problem, err := backup.findProblemInLocalWAL(ctx, history{{id: control.checkpointTimeline, end: noEnd}}, control.redo)
+	if err != nil {
 		return fmt.Errorf("could not read the WAL of the base backup: %w", err)
 	}
-	if c.problem != nil {
-		return fmt.Errorf("the base backup must be repeated, because meanwhile %w", c.problem)
+	if problem != nil {
+		return fmt.Errorf("the base backup must be repeated, because meanwhile %w", problem)
 	}
 	return nil
+}
+
+// checkReplayAfterCrash asks for a base backup if the recovery of a crashed server would damage it. A leader has a
+// checkpoint after each such record, but a follower, or a leader that was one, may have made no restartpoint there.
+func (j *job) checkReplayAfterCrash(ctx context.Context, d divergence) error {
+	if strings.HasPrefix(d.control.state, "shut down") {
+		return nil
+	}
+	problem, err := j.findProblemInLocalWAL(ctx, d.history, d.control.redo)
+	if errors.Is(err, errNoRecord) { // it may be in the archive
+		problem, err = j.findProblemInLocalWAL(ctx, d.history, d.control.checkpoint)
+	}
+	if problem != nil {
+		return cannotRewind(fmt.Errorf("since the crashed server's last checkpoint, %w", problem))
+	}
+	return err
+}
+
+func (j *job) findProblemInLocalWAL(ctx context.Context, h history, from lsn.LSN) (problem, err error) {
+	wal, closeWAL := j.openLocalWAL(h)
+	defer closeWAL()
+	c := j.newReplayCheck(from)
+	_, err = wal.readToEnd(ctx, from, c.visit)
+	return c.problem, err
 }
 
 // checkReplayAfterRewind asks for a base backup if the leader's WAL from c.next on would damage a rewound

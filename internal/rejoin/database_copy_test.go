@@ -108,4 +108,18 @@ kill -STOP $!; until [ -e "$0" ]; do sleep 0.1; done; kill -CONT $!; wait $!`
 	if err := <-done; err == nil || !strings.Contains(err.Error(), "was moved to another tablespace") {
 		t.Errorf("got %v", err)
 	}
+	if left, _ := os.ReadDir(n.DataDir() + "-space"); len(left) > 0 {
+		t.Errorf("the tablespace still has %v", left)
+	}
+}
+
+func TestCrashRecoveryDoesNotCopyADatabaseAgain(t *testing.T) {
+	t.Parallel()
+	u, leader, n, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
+	query(t, leader, fileCopy)
+	queryIn(t, u, leader, "shop", "INSERT INTO items VALUES (2)")
+	u.insert(leader, "after the copy")
+	u.awaitRows(n, leader)
+	must(t, n.Stop(pgcluster.Immediate))
+	u.rejoin(u.newRejoin(n, leader), n, leader, "since the crashed server's last checkpoint")
 }

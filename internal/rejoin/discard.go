@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -84,7 +86,14 @@ func (j *job) recordUncheckedPrimary() error {
 
 // WasRefused reports whether, since the server was last started, a rejoin has ended with ErrRefused, or has
 // failed on a primary that no agent knows of.
-func WasRefused(data string) bool { return isNewerThanLastStart(data, refusedFile) }
+func WasRefused(data string) bool {
+	refusal, err := os.Stat(filepath.Join(data, refusedFile))
+	if err != nil {
+		return false
+	}
+	start, err := os.Stat(filepath.Join(data, "postmaster.opts"))
+	return err != nil || !start.ModTime().After(refusal.ModTime())
+}
 
 // recallRefusal applies when either server lacks the WAL to compare.
 // The server then looks like a follower that has only fallen behind, unless an earlier attempt found more.

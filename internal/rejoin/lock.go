@@ -102,22 +102,11 @@ func RejoinedAt(data string) time.Time {
 	return st.ModTime()
 }
 
-// HasNotRunSinceRejoin reports whether no start has reached recovery since the last rejoin. A start that fails
-// before that, as for a missing library, does not depend on the data, so another rejoin cannot help.
-func HasNotRunSinceRejoin(data string) bool {
-	// Recovery removes the label. A rewind's does not count, because the WAL that it names may be missing.
-	label, _ := os.ReadFile(filepath.Join(data, "backup_label"))
-	return isNewerThanLastStart(data, rejoinedFile) || bytes.Contains(label, []byte("\nBACKUP METHOD: streamed\n"))
-}
-
-// isNewerThanLastStart compares a file with postmaster.opts, which PostgreSQL writes shortly before recovery begins.
-func isNewerThanLastStart(data, name string) bool {
-	file, err := os.Stat(filepath.Join(data, name))
-	if err != nil {
-		return false
-	}
-	start, err := os.Stat(filepath.Join(data, "postmaster.opts"))
-	return err != nil || !start.ModTime().After(file.ModTime())
+// IsUnstartedBackup reports whether the data directory is a base backup whose recovery has never begun. It has the
+// WAL that it needs, so if it does not start, as for a missing library, another rejoin cannot help.
+func IsUnstartedBackup(data string) bool {
+	label, _ := os.ReadFile(filepath.Join(data, "backup_label")) // recovery removes it
+	return bytes.Contains(label, []byte("\nBACKUP METHOD: streamed\n"))
 }
 
 // HasForeignBackupLabel reports whether the data directory has a backup_label that no rejoin wrote.

@@ -58,6 +58,9 @@ func (j *job) rewind(ctx context.Context) error {
 			return cannotRewind(fmt.Errorf("a history file overstates the end of timeline %d, as after a point-in-time recovery", s.id))
 		}
 	}
+	if err := j.checkReplayAfterCrash(ctx, d); err != nil {
+		return err
+	}
 	how := "no rewind required"
 	switch method := d.chooseMethod(); method {
 	case changeNothing, truncateWAL:

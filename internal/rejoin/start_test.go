@@ -33,13 +33,13 @@ func TestOnlyAServerThatComesFurtherIsWaitedFor(t *testing.T) {
 	}
 }
 
-func TestStartThatFailsBeforeRecoveryDoesNotCountAsARun(t *testing.T) {
+func TestBaseBackupCountsAsUnstartedUntilItsRecoveryBegins(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	r := s.newRejoin()
-	if err := r.Follow(soon(t), "-c shared_preload_libraries=missing"); err == nil || !HasNotRunSinceRejoin(r.Data) {
+	if err := r.Clone(soon(t), CloneOptions{Replace: true, Options: "-c hba_file=/dev/null"}); err == nil || !IsUnstartedBackup(r.Data) {
 		t.Errorf("after %v, the server counts as having run", err)
 	}
-	if must(t, r.Start(soon(t), "")); HasNotRunSinceRejoin(r.Data) {
+	if must(t, r.Start(soon(t), "-c hba_file="+s.path("pg_hba.conf"))); IsUnstartedBackup(r.Data) {
 		t.Error("the start does not count")
 	}
 }
