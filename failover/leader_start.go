@@ -46,8 +46,11 @@ func (in *Input) planKeepSilentLeader() (Step, bool) {
 	if c.Restored != "" || c.Stall != "" || old == nil || old.Dead || old.Follower {
 		return Step{}, false
 	}
-	// A switchover, or an earlier target, may have fenced it. It counts as reachable until a check that hangs has timed out.
-	if c.Want == "" && c.Covered == 0 && !old.Fenced && !old.isStartingOrStopping() && (!old.isReachable() || in.mayStillLead(old)) {
+	// A switchover or an earlier target may have fenced it, and a follower may be detached. Undoing either needs a connection to it.
+	untouched := c.Want == "" && c.Covered == 0 && !old.Fenced &&
+		!slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Quieted && n.QuietedIn == in.Decree.Epoch })
+	// It counts as reachable until a check that hangs has timed out.
+	if untouched && !old.isStartingOrStopping() && (!old.isReachable() || in.mayStillLead(old)) {
 		if s, ok := in.planKeepLeaderInContact(old); ok { // the failover must not wait instead: what it has recorded would become outdated
 			return in.restoreOldLeader(s.Why), true
 		}

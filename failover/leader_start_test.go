@@ -270,7 +270,7 @@ func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
 		"its own check still hangs":    {func(in *Input) { in.Nodes[0].Failed, in.Nodes[0].Seen, in.Since = "", secondsAfterStart(97), in.Now }, Publish, Decide},
 		"neither does":                 {silent, Measure, StopReceiver},
 		"they have only just returned": {func(in *Input) { silent(in); in.Nodes[1].Recovered, in.Nodes[2].Recovered = in.Now, in.Now }, Measure, Wait},
-		"one is detached already":      {func(in *Input) { in.Nodes[2].Quieted, in.Nodes[2].Streaming = true, false }, Publish, Decide},
+		"one is detached already":      {func(in *Input) { in.Nodes[2].Quieted, in.Nodes[2].QuietedIn = true, in.Decree.Epoch }, Measure, StopReceiver},
 		"the only candidate has just returned": {func(in *Input) {
 			silent(in)
 			in.Nodes[1].Recovered, in.Nodes[2].Priority, in.Nodes[2].Quieted = in.Now, NeverPromote, true
