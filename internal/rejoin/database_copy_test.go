@@ -42,9 +42,9 @@ func TestRewindAfterTheLeaderHasCopiedADatabase(t *testing.T) {
 		compression, thenInShop, then, want string
 	}{
 		"the template stays":      {"off", "", "SELECT 1", "pg_rewind to"},
-		"the template changes":    {"off", "INSERT INTO items VALUES (2)", "CHECKPOINT", "copied file by file and then changed"},
-		"with compressed pages":   {"on", "SELECT FROM items FOR UPDATE", "CHECKPOINT", "copied file by file and then changed"},
-		"the template is dropped": {"off", "", "DROP DATABASE shop", "copied file by file and then changed"},
+		"the template changes":    {"off", "INSERT INTO items VALUES (2)", "CHECKPOINT", "its template was then changed"},
+		"with compressed pages":   {"on", "SELECT FROM items FOR UPDATE", "CHECKPOINT", "its template was then changed"},
+		"the template is dropped": {"off", "", "DROP DATABASE shop", "its template was then changed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -71,9 +71,9 @@ func TestRewindWithoutTheLeadersWALNeedsAllDatabases(t *testing.T) {
 	r := u.newRejoin(old, leader)
 	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
 		const removed = 8192 // initdb begins with the second segment
-		must(t, j.checkReplayAfterRewind(ctx, j.newReplayCheck(removed)))
+		must(t, j.checkLeadersWAL(ctx, j.newReplayCheck(removed)))
 		query(t, leader, fileCopy)
-		if err := j.checkReplayAfterRewind(ctx, j.newReplayCheck(removed)); !needsBackup(err) {
+		if err := j.checkLeadersWAL(ctx, j.newReplayCheck(removed)); !needsBackup(err) {
 			t.Errorf("with a new database: %v", err)
 		}
 		return nil
@@ -87,25 +87,19 @@ func TestBaseBackupDuringWhichADatabaseMovesIsDiscarded(t *testing.T) {
 	location := leader.DataDir() + "-space"
 	must(t, leader.Command("mkdir", location).Run())
 	query(t, leader, "CREATE TABLESPACE space LOCATION '"+location+"'")
-	r, moved := u.newRejoin(n, leader), n.DataDir()+"-moved"
+	r := u.newRejoin(n, leader)
 	r.TablespaceMapping = []string{location + "=" + n.DataDir() + "-space"}
 	r.Command = func(program string, args ...string) *exec.Cmd {
 		if filepath.Base(program) != "pg_basebackup" || len(args) < 2 {
 			return n.Command(program, args...)
 		}
-		// The main process waits while its child streams WAL, as during a long copy.
-		const script = `"$@" --max-rate=32M & until [ -n "$(cat /proc/$!/task/$!/children)" ]; do sleep 0.01; done
-kill -STOP $!; until [ -e "$0" ]; do sleep 0.1; done; kill -CONT $!; wait $!`
-		return n.Command("sh", append([]string{"-c", script, moved, program}, args...)...)
+		// The move's WAL is added afterwards. The command would wait for the WAL sender of a backup that is held up.
+		const script = `psql=$1 url=$2 from=$3 to=$4; shift 4
+"$@" && "$psql" -Xqc 'ALTER DATABASE shop SET TABLESPACE space' "$url" && { cp "$from"/pg_wal/0* "$to"/pg_wal || true; }`
+		own := []string{"-c", script, "sh", u.cluster.Program("psql"), leader.URL("postgres"), leader.DataDir(), n.DataDir() + copyDirSuffix, program}
+		return n.Command("sh", append(own, args...)...)
 	}
-	done := make(chan error, 1)
-	go func() { done <- r.Clone(t.Context(), CloneOptions{Replace: true, NoStart: true}) }()
-	eventually(t, "the copy streams WAL", func() bool {
-		return query(t, leader, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'pg_basebackup' AND state = 'streaming'") == "1"
-	})
-	query(t, leader, "ALTER DATABASE shop SET TABLESPACE space")
-	must(t, os.WriteFile(moved, nil, 0o666))
-	if err := <-done; err == nil || !strings.Contains(err.Error(), "was moved to another tablespace") {
+	if err := r.Clone(soon(t), CloneOptions{Replace: true, NoStart: true}); err == nil || !strings.Contains(err.Error(), "was moved to another tablespace") {
 		t.Errorf("got %v", err)
 	}
 	if left, _ := os.ReadDir(n.DataDir() + "-space"); len(left) > 0 {
@@ -122,4 +116,28 @@ func TestCrashRecoveryDoesNotCopyADatabaseAgain(t *testing.T) {
 	u.awaitRows(n, leader)
 	must(t, n.Stop(pgcluster.Immediate))
 	u.rejoin(u.newRejoin(n, leader), n, leader, "since the crashed server's last checkpoint")
+}
+
+func TestCopyThatIsDroppedAgainNeedsNoBaseBackup(t *testing.T) {
+	t.Parallel()
+	u, old, leader, fileCopy := newShop(t, nil)
+	u.promote(leader)
+	u.insert(old, "lost")
+	for _, sql := range []string{fileCopy, "DROP DATABASE shop", "DROP DATABASE snapshot"} {
+		query(t, leader, sql)
+	}
+	u.rejoin(u.newRejoin(old, leader), old, leader, "pg_rewind to")
+}
+
+func TestCopyThatACrashedServerHasNotReplayedNeedsNoBaseBackup(t *testing.T) {
+	t.Parallel()
+	u, leader, n, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
+	query(t, n, "SELECT pg_wal_replay_pause()")
+	eventually(t, "replay pauses", func() bool { return query(t, n, "SELECT pg_get_wal_replay_pause_state()") == "paused" })
+	query(t, leader, fileCopy)
+	queryIn(t, u, leader, "shop", "INSERT INTO items VALUES (2)")
+	end := query(t, leader, "SELECT pg_current_wal_flush_lsn()")
+	eventually(t, "the WAL arrives", func() bool { return query(t, n, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
+	must(t, n.Stop(pgcluster.Immediate))
+	u.rejoin(u.newRejoin(n, leader), n, leader, "no rewind required")
 }

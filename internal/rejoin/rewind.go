@@ -130,7 +130,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
 		return err
 	}
-	if err := j.checkReplayAfterRewind(ctx, replay); err != nil {
+	if err := j.checkReplayBeforeRewind(ctx, replay); err != nil {
 		return err
 	}
 	if err := j.leader.ensureTimelineCheckpoint(ctx, j.major); err != nil {
@@ -204,7 +204,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence, replay *replayCheck
 	if err := j.checkLinkedDirsSurvived(spaces); err != nil {
 		return err
 	}
-	if err := j.checkReplayAfterRewind(ctx, replay); err != nil { // for the WAL written meanwhile
+	if err := j.checkReplayAfterRewind(ctx, replay); err != nil {
 		return err
 	}
 	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.

@@ -96,20 +96,22 @@ func (r walRecord) changesFilesDirectly() bool {
 func (r walRecord) createsTablespace() bool { return r.resourceManager == 5 && r.kind == 0x00 }
 func (r walRecord) dropsTablespace() bool   { return r.resourceManager == 5 && r.kind == 0x10 }
 
-// databaseCopy returns the OIDs of the databases if the record copies a directory (xl_dbase_create_file_copy_rec).
-func (r walRecord) databaseCopy() (to, from uint32, ok bool) {
-	if r.resourceManager != 4 || r.kind != 0x00 {
-		return 0, 0, false
+func (r walRecord) createsOrDropsDatabase() bool { return r.resourceManager == 4 }
+
+// databaseCopy returns the OIDs of the destination and the source if the record copies a directory (xl_dbase_create_file_copy_rec).
+func (r walRecord) databaseCopy() (to, tablespace, from uint32, ok bool) {
+	if !r.createsOrDropsDatabase() || r.kind != 0x00 {
+		return 0, 0, 0, false
 	}
 	data := r.prefix[r.mainDataOffset():]
-	return binary.NativeEndian.Uint32(data), binary.NativeEndian.Uint32(data[8:]), true
+	return binary.NativeEndian.Uint32(data), binary.NativeEndian.Uint32(data[4:]), binary.NativeEndian.Uint32(data[8:]), true
 }
 
 // changedDatabase returns the OID of the database that the record creates or drops, or whose page it changes first, or else 0.
 func (r walRecord) changedDatabase(major int) uint32 {
 	const maxBlockID, hasImage, hasHole = 32, 0x10, 0x01
 	switch {
-	case r.resourceManager == 4:
+	case r.createsOrDropsDatabase():
 		return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset():])
 	case r.size == recordHeaderSize || r.prefix[0] > maxBlockID:
 		return 0
