@@ -99,7 +99,11 @@ func TestTakeOverElectionResumed(t *testing.T) {
 	}
 	response.CloseFiles()
 	pgtest.Must(t, link.Send(handover.Message{Kind: handover.KindElectionStateRequest}))
-	if left, err := link.Receive(); err != nil || left.Kind != handover.KindElectionState {
+	left, err := link.Receive()
+	for err == nil && left.Kind == handover.KindElection { // the old process asks for its write lease as soon as it has left
+		left, err = link.Receive()
+	}
+	if err != nil || left.Kind != handover.KindElectionState {
 		t.Fatalf("%q, %v", left.Kind, err)
 	}
 	proxytest.Exec(t, conn, "CREATE TABLE meanwhile (a int)")
