@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -218,8 +219,14 @@ func findNewestTimeline(data string) uint32 {
 
 // lockDataDir keeps a second agent from managing the same data directory, until the result is
 // closed. The lock is an abstract socket, because a base backup replaces the directory.
+// It waits briefly, because a child of the previous agent shares the socket until it reaches exec.
 func lockDataDir(data string) (io.Closer, error) {
-	lock, err := net.Listen("unix", fmt.Sprintf("@lsnproxy-agent-%x", sha256.Sum256([]byte(data))))
+	name := fmt.Sprintf("@lsnproxy-agent-%x", sha256.Sum256([]byte(data)))
+	lock, err := net.Listen("unix", name)
+	for until := time.Now().Add(2 * time.Second); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(until); {
+		time.Sleep(10 * time.Millisecond)
+		lock, err = net.Listen("unix", name)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("another agent seems to manage %s: %w", data, err)
 	}
