@@ -225,12 +225,7 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 	}
 	if err := j.checkReplayOfBackup(ctx, dir); err != nil {
 		for _, s := range tablespaces { // pg_basebackup has found them empty
-			entries, _ := os.ReadDir(s.localDir)
-			for _, e := range entries {
-				if isServersEntry(e.Name(), j.major) {
-					err = errors.Join(err, os.RemoveAll(filepath.Join(s.localDir, e.Name())))
-				}
-			}
+			err = errors.Join(err, removeServersEntries(s.localDir, j.major))
 		}
 		return err
 	}

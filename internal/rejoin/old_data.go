@@ -46,18 +46,24 @@ func (j *job) removeOldDataDir(old string) error {
 	}
 	major, _ := readMajorVersion(old) // 0 matches no tablespace
 	for _, dir := range unshared {
-		// The directory may also hold newer base backups, and other servers' files.
-		entries, _ := os.ReadDir(dir) // it may no longer exist
-		for _, e := range entries {
-			if isServersEntry(e.Name(), major) {
-				err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
-			}
-		}
+		err = errors.Join(err, removeServersEntries(dir, major))
 		if copyDirName.MatchString(filepath.Base(dir)) {
 			_ = syscall.Rmdir(dir) // fails unless it is empty
 		}
 	}
 	return errors.Join(err, os.RemoveAll(old))
+}
+
+// removeServersEntries removes a server's files from a tablespace or WAL directory, which may also hold
+// newer base backups and other servers' files.
+func removeServersEntries(dir string, major int) (err error) {
+	entries, _ := os.ReadDir(dir) // it may no longer exist
+	for _, e := range entries {
+		if isServersEntry(e.Name(), major) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
 }
 
 // listUnsharedDirs returns the tablespace and WAL directories that only the given replaced data directory uses.
