@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -58,9 +57,7 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer, info pgops.C
 // otherwise retain WAL forever.
 func (s *leaderConn) close() {
 	if s.slotCreated {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		if _, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot); err != nil {
+		if err := s.dropSlot(); err != nil {
 			s.Log.Warn("could not drop the unused replication slot on the leader", "slot", s.slot, "error", err)
 		}
 	}

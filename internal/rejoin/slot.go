@@ -54,6 +54,21 @@ func (s *leaderConn) reserveWAL(ctx context.Context) error {
 	return nil
 }
 
+// dropSlot drops the server's slot, also after a canceled query has closed the connection.
+func (s *leaderConn) dropSlot() error {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	if s.conn.IsClosed() {
+		conn, err := connect(ctx, s.info, "")
+		if err != nil {
+			return err
+		}
+		s.conn = conn
+	}
+	_, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot)
+	return err
+}
+
 // checkFreeSlot fails if the server needs a new replication slot and the leader has reached max_replication_slots.
 // A running server is then not stopped for a rejoin that would fail.
 func (s *leaderConn) checkFreeSlot(ctx context.Context) error {
@@ -84,10 +99,6 @@ func (s *leaderConn) renewLostSlot(ctx context.Context) (lost bool, err error) {
 // the slot would retain all the WAL of a copy that takes hours. The option --slot of pg_basebackup can use neither a
 // temporary slot, nor one that a dead connection still holds.
 func (s *leaderConn) releaseWALWhile(ctx context.Context, walDir string, backup func() error) error {
-	// Canceling a query closes the connection, which is still needed to drop the slot.
-	patient, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(2*time.Second, cancel) })()
 	done := make(chan error, 1)
 	go func() { done <- backup() }()
 	for warned := false; ; {
@@ -96,8 +107,8 @@ func (s *leaderConn) releaseWALWhile(ctx context.Context, walDir string, backup 
 			return err
 		case <-time.After(slotInterval):
 		}
-		_, err := s.renewLostSlot(patient)
-		if err = errors.Join(err, s.releaseCopiedWAL(patient, walDir)); err != nil && ctx.Err() == nil && !warned {
+		_, err := s.renewLostSlot(ctx)
+		if err = errors.Join(err, s.releaseCopiedWAL(ctx, walDir)); err != nil && ctx.Err() == nil && !warned {
 			s.Log.Warn("could not advance the replication slot; the leader may retain all WAL until the copy ends", "error", err)
 			warned = true
 		}

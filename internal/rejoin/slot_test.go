@@ -100,3 +100,22 @@ func TestAnotherFollowersProgressInTheSlotDoesNotCount(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestInterruptedQueryLeavesNoUnusedSlot(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	r.Slot = "unused"
+	const count = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'unused'"
+	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
+		must(t, j.leader.reserveWAL(ctx))
+		ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		defer cancel()
+		if _, err := j.leader.conn.Exec(ctx, "SELECT pg_sleep(5)"); err == nil || query(t, s.leader, count) != "1" {
+			t.Errorf("the query was not interrupted beside a slot: %v", err)
+		}
+		return nil
+	}))
+	if query(t, s.leader, count) != "0" {
+		t.Error("the slot remains")
+	}
+}
