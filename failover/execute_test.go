@@ -61,6 +61,19 @@ func TestSwitchoverIsRefusedWhileAConfigurationHasAnError(t *testing.T) {
 	must(t, w.Switchover(soon(t), w.nodes[1].Addr()))
 }
 
+func TestSwitchoverPassesOverADeadFollowerThatRuns(t *testing.T) {
+	t.Parallel()
+	w := startCluster(t, fastOptions(), twoFollowers)
+	w.awaitLeader(0, 1)
+	eventually(t, "the followers are seen to stream", func() bool { n := w.Status().Nodes; return n[1].Streaming && n[2].Streaming })
+	must(t, w.nodes[2].Set(soon(t), "recovery_min_apply_delay", "300ms")) // so that the dead one has replayed the most
+	_, err := w.DeclareDead(soon(t), w.nodes[1].Addr(), true)
+	must(t, err)
+	w.exec(0, "CREATE TABLE newest ()")
+	must(t, w.Switchover(soon(t), ""))
+	w.awaitLeader(2, 2)
+}
+
 func TestRewriteSetting(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
