@@ -34,6 +34,7 @@ func (in *Input) planFailover() Step {
 		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &next, "%s has returned without WAL of timeline %d, as after a restore", c.Old, c.Timeline)
 	}
 	var missing []string
+	tooEarly := in.isTooEarlyToDetach()
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		switch {
@@ -42,6 +43,7 @@ func (in *Input) planFailover() Step {
 			// leader's address is not skipped.
 		case !n.isReachable():
 			missing = append(missing, n.Address)
+		case tooEarly:
 		case in.isCatchingUp(n):
 			// Its WAL receiver is stopped again before a target is chosen.
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":

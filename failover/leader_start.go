@@ -41,16 +41,11 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 // begin while they reach no follower either, and then has no evidence that the leader has failed. This comes
 // before the followers are detached, because the leader's commits would then reach none of them.
 func (in *Input) planKeepSilentLeader() (Step, bool) {
-	c := in.Decree.Change
-	old := in.nodeAt(c.Old)
-	if c.Restored != "" || c.Stall != "" || old == nil || old.Dead || old.Follower {
+	old := in.findSilentLeader()
+	if old == nil {
 		return Step{}, false
 	}
-	// A switchover or an earlier target may have fenced it, and a follower may be detached. Undoing either needs a connection to it.
-	untouched := c.Want == "" && c.Covered == 0 && !old.Fenced &&
-		!slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Quieted && n.QuietedIn == in.Decree.Epoch })
-	// It counts as reachable until a check that hangs has timed out.
-	if untouched && !old.isStartingOrStopping() && (!old.isReachable() || in.mayStillLead(old)) {
+	if in.canKeepUnreached(old) {
 		if s, ok := in.planKeepLeaderInContact(old); ok { // the failover must not wait instead: what it has recorded would become outdated
 			return in.restoreOldLeader(s.Why), true
 		}
@@ -62,8 +57,37 @@ func (in *Input) planKeepSilentLeader() (Step, bool) {
 		}
 	}
 	// The old leader may answer this proxy already, but a majority of the voters must reach it.
-	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + ", which may return with its followers"},
-		old.Down == 0 && in.haveCandidatesJustReturned()
+	return Step{Phase: Measure, Node: old.Address, Why: "waiting for " + old.Address + ", which may return with its followers"}, in.haveCandidatesJustReturned()
+}
+
+// findSilentLeader returns the former leader if nothing but its silence speaks against it, or else nil.
+func (in *Input) findSilentLeader() *Node {
+	c := in.Decree.Change
+	if old := in.nodeAt(c.Old); c.Restored == "" && c.Stall == "" && old != nil && !old.Dead && !old.Follower {
+		return old
+	}
+	return nil
+}
+
+// canKeepUnreached reports whether the failover can be abandoned without a connection to the former leader. A switchover
+// or an earlier target may have fenced it, and a follower may be detached. Undoing either needs that connection.
+func (in *Input) canKeepUnreached(old *Node) bool {
+	c := in.Decree.Change
+	isDetached := func(n Node) bool { // a single proxy's epochs begin anew when it restarts
+		return n.Follower && n.Quieted && (n.QuietedIn == in.Decree.Epoch || n.isReachable())
+	}
+	return c.Want == "" && c.Covered == 0 && !old.Fenced && !slices.ContainsFunc(in.Nodes, isDetached) &&
+		!old.isStartingOrStopping() && (!old.isReachable() || in.mayStillLead(old)) // it is reachable until a check that hangs has timed out
+}
+
+// isTooEarlyToDetach reports whether detaching a follower would only prevent keeping the former leader, because
+// none can be promoted. One that has yet to read its WAL, or to end a recovery conflict, may become promotable.
+func (in *Input) isTooEarlyToDetach() bool {
+	old := in.findSilentLeader()
+	return old != nil && in.canKeepUnreached(old) && !slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		n.Unread = false
+		return in.isPromotable(&n) || n.hasEndableConflict()
+	})
 }
 
 // haveCandidatesJustReturned reports whether the failover has lacked a candidate until a moment ago. When a network

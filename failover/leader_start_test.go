@@ -239,7 +239,7 @@ func TestFailoverWaitsBrieflyWhenTheNetworkIsRepaired(t *testing.T) {
 		"only this proxy reaches the leader": {func(in *Input) { in.Nodes[0].Failed = "" }, true},
 		"one has answered for 3 s":           {func(in *Input) { in.Nodes[1].Recovered = secondsAfterStart(97) }, false},
 		"the failover has just begun":        {func(in *Input) { in.Since = secondsAfterStart(98) }, true},
-		"the leader's port is closed":        {func(in *Input) { in.Nodes[0].Down = in.Now }, false},
+		"a firewall resets its port":         {func(in *Input) { in.Nodes[0].Down = in.Now }, true},
 	} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
@@ -275,6 +275,16 @@ func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
 			silent(in)
 			in.Nodes[1].Recovered, in.Nodes[2].Priority, in.Nodes[2].Quieted = in.Now, NeverPromote, true
 		}, Measure, Wait},
+		"one was detached before a restart": {func(in *Input) { in.Nodes[2].Quieted, in.Nodes[2].QuietedIn = true, 2 }, Measure, StopReceiver},
+		"it was detached before it led":     {func(in *Input) { in.Nodes[0].Quieted, in.Nodes[0].QuietedIn = true, in.Decree.Epoch }, Publish, Decide},
+		"no candidate has returned": {func(in *Input) {
+			silent(in)
+			in.Nodes[1].Failed, in.Nodes[2].Priority = "timeout", NeverPromote
+		}, Choose, Wait},
+		"the only one has not read its WAL": {func(in *Input) {
+			silent(in)
+			in.Nodes[1].Failed, in.Nodes[2].Unread = "timeout", true
+		}, Measure, StopReceiver},
 		"it began as a switchover": {func(in *Input) { in.Decree.Change.Want = "n2:5432" }, Measure, StopReceiver},
 		"it shuts down":            {func(in *Input) { in.Nodes[0].Failed, in.Nodes[1].streamedAt = "SQLSTATE 57P03", in.Now }, Measure, StopReceiver},
 		"it runs as a follower":    {func(in *Input) { in.Nodes[0].InRecovery = true }, Measure, StopReceiver},
