@@ -11,16 +11,20 @@ import (
 // start would wait for the same command.
 const archiveLookupTimeouts = 10
 
-// checkStart fails if a start without a rejoin could discard commits that no leader change gave up. The check can take
-// long, so it ends with errServerChanged, and the start is planned again: an operator may have begun to work on the server.
+// checkStart fails if a start without a rejoin could damage a database, or discard commits that no leader change gave up.
+// It can take long, so it ends with errServerChanged, and the start is planned again: an operator may have begun to work on the server.
 func (r *repairer) checkStart(ctx context.Context, leader string) error {
 	s, job := &r.situation, r.newRejoin("")
 	job.MayDiscard, job.LeaderTimeline, job.LedTimeline = s.mayDiscard, s.order.Timeline, s.guard.Led
 	branch := s.findMissedBranch()
 	if branch == 0 && leader == "" && !s.hasGuard { // someone may have promoted a server that is not adopted yet
 		branch, job.LeaderTimeline = job.FindArchivedBranch(ctx, s.server.timeline, archiveLookupTimeouts*s.timeout), s.server.timeline+1
-	} else if branch == 0 {
+	} else if branch == 0 && s.server.clean {
 		return nil
+	}
+	if err := job.CheckCrashRecovery(ctx); err != nil {
+		s.startFailed, s.cannotRejoin = true, false
+		return err
 	}
 	if branch != 0 {
 		if err := job.CheckStart(ctx, s.server.timeline, branch); err != nil {

@@ -3,11 +3,13 @@ package agent
 import (
 	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -97,5 +99,30 @@ func TestStartBesideAnUnrecordedTimeline(t *testing.T) {
 				eventually(t, "the follower runs", func() bool { return s.succeeds(1, "SELECT 1") })
 			}
 		})
+	}
+}
+
+// A start would copy the template again, with any later rows that have been written to disk.
+func TestFollowerThatCrashedAfterADatabaseWasCopiedIsRejoined(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	psql := func(i int, database, sql string) string {
+		url := "postgres://postgres@" + s.nodes[i].ServerAddr() + "/" + database + "?sslmode=disable"
+		out, _ := s.nodes[i].Command(s.cluster.Program("psql"), "-XAtqc", sql, url).CombinedOutput() // an error shows in the output
+		return strings.TrimSpace(string(out))
+	}
+	fileCopy := "CREATE DATABASE snapshot TEMPLATE shop"
+	if psql(0, "postgres", "SHOW server_version_num") >= "15" {
+		fileCopy += " STRATEGY FILE_COPY"
+	}
+	s.startAgent(1, 1)
+	psql(0, "postgres", "CREATE DATABASE shop")
+	psql(0, "shop", "CREATE TABLE items AS SELECT 1 AS n")
+	psql(0, "postgres", fileCopy)
+	psql(0, "shop", "INSERT INTO items VALUES (2)")
+	eventually(t, "the follower has the row", func() bool { return psql(1, "shop", "SELECT count(*) FROM items") == "2" })
+	must(t, s.nodes[1].Kill())
+	eventually(t, "the follower runs", func() bool { return psql(1, "shop", "SELECT count(*) FROM items") == "2" })
+	if got := psql(1, "snapshot", "SELECT count(*) FROM items"); got != "1" || rejoiner.RejoinedAt(s.nodes[1].DataDir()).IsZero() {
+		t.Errorf("the copy has %s rows, or the server was not rejoined", got)
 	}
 }

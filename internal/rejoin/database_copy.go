@@ -4,11 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"strings"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -21,8 +17,7 @@ import (
 type replayCheck struct {
 	major int
 	next  lsn.LSN // the first record that has not been read
-	// mayHaveRun, if not nil, reports whether the files may be newer than the copy of a database into a tablespace.
-	mayHaveRun func(database, tablespace uint32) bool
+	until lsn.LSN // the files are older than any move, copy or new tablespace from here on
 
 	copies    map[uint32][]uint32 // by template, the databases that were copied from it
 	intact    map[uint32]bool     // for each such database that still exists, whether its template is unchanged
@@ -31,13 +26,13 @@ type replayCheck struct {
 }
 
 func (j *job) newReplayCheck(from lsn.LSN) *replayCheck {
-	return &replayCheck{major: j.major, next: from, copies: map[uint32][]uint32{}, intact: map[uint32]bool{}}
+	return &replayCheck{major: j.major, next: from, until: noEnd, copies: map[uint32][]uint32{}, intact: map[uint32]bool{}}
 }
 
 func (c *replayCheck) visit(r walRecord) {
 	c.next = r.end
-	switch to, tablespace, from, isCopy := r.databaseCopy(); {
-	case isCopy && c.mayHaveRun != nil && !c.mayHaveRun(to, tablespace):
+	switch to, from, isCopy := r.databaseCopy(); {
+	case (isCopy || r.createsTablespace()) && r.start >= c.until:
 	case isCopy && to == from:
 		c.permanent = fmt.Errorf("database %d was moved to another tablespace", to)
 	case isCopy:
@@ -73,35 +68,52 @@ func (c *replayCheck) problem() error {
 func (c *replayCheck) readLocalWAL(ctx context.Context, j *job, h history) error {
 	wal, closeWAL := j.openLocalWAL(h)
 	defer closeWAL()
+	readPage := wal.readPage
+	wal.readPage = func(address uint64) ([]byte, error) {
+		if c.next >= c.until && len(c.intact) == 0 { // a delayed standby can have much more WAL
+			return nil, nil
+		}
+		return readPage(address)
+	}
 	_, err := wal.readToEnd(ctx, c.next, c.visit)
 	return err
 }
 
-// readLeadersWAL continues the check up to the present end of the leader's WAL. It returns false if some is missing.
-func (c *replayCheck) readLeadersWAL(ctx context.Context, j *job) (complete bool, err error) {
+// checkLeadersWAL continues the check up to the present end of the leader's WAL. It asks for a base backup
+// if that WAL would damage the server, or if neither the leader nor the archive has all of it.
+func (j *job) checkLeadersWAL(ctx context.Context, c *replayCheck) error {
 	var end uint64
 	if err := j.leader.conn.QueryRow(ctx, "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint").Scan(&end); err != nil {
-		return false, err
+		return err
 	}
 	const readSize = 16 << 20 // the leader may be far away
 	var start uint64
 	var chunk []byte
-	complete = true
+	complete := false
 	wal := &walReader{walFormat: j.walFormat, readPage: func(address uint64) (_ []byte, err error) {
-		if address >= end {
+		if complete = address+j.pageSize > end; address >= end {
 			return nil, nil
 		}
 		if address < start || address >= start+uint64(len(chunk)) {
 			start = address
 			chunk, err = j.leader.readWAL(ctx, j.walFormat, address, min(readSize, end-address+j.pageSize))
-			complete = chunk != nil
+			if err == nil && chunk == nil && j.hasArchive && !j.inconsistent { // a rewind replaces the configuration
+				chunk, _ = j.sampleArchive(ctx, j.leader.history.segmentName(address/j.segmentSize, j.segmentSize), j.Timeout) // it counts as missing
+				chunk = chunk[min(address%j.segmentSize, uint64(len(chunk))):]
+			}
 		}
 		return chunk[address-start : min(address-start+j.pageSize, uint64(len(chunk)))], err
 	}}
-	if _, err = wal.readToEnd(ctx, c.next, c.visit); errors.Is(err, errNoRecord) {
-		return complete && uint64(c.next)+j.pageSize > end, nil
+	if _, err := wal.readToEnd(ctx, c.next, c.visit); err != nil && !errors.Is(err, errNoRecord) {
+		return err
 	}
-	return complete, err
+	switch {
+	case c.problem() != nil:
+		return cannotRewind(fmt.Errorf("on the leader, %w", c.problem()))
+	case !complete:
+		return cannotRewind(fmt.Errorf("could not read the leader's WAL after %v, either there or with restore_command", c.next))
+	}
+	return nil
 }
 
 // checkReplayOfBackup fails if the WAL of the base backup in dir would damage it.
@@ -122,14 +134,15 @@ func (j *job) checkReplayOfBackup(ctx context.Context, dir string) error {
 	return nil
 }
 
-// checkReplayAfterCrash asks for a base backup if the recovery of a crashed server would damage it. A leader has a
-// checkpoint after each such record, but a follower, or a leader that was one, may have made no restartpoint there.
+// checkReplayAfterCrash asks for a base backup if the recovery of a crashed server would damage it. Only records before the
+// minimum recovery point count: a leader makes a checkpoint before it commits such a command, and a follower advances
+// that point when it replays the commit.
 func (j *job) checkReplayAfterCrash(ctx context.Context, d divergence) error {
 	if strings.HasPrefix(d.control.state, "shut down") {
 		return nil
 	}
 	c := j.newReplayCheck(d.control.redo)
-	c.mayHaveRun = j.hasDatabaseDir // a delayed standby has WAL that it has not replayed
+	c.until = d.control.minRecovery
 	err := c.readLocalWAL(ctx, j, d.history)
 	if errors.Is(err, errNoRecord) { // it may be in the archive
 		c.next = d.control.checkpoint
@@ -138,66 +151,29 @@ func (j *job) checkReplayAfterCrash(ctx context.Context, d divergence) error {
 	if err := c.problem(); err != nil {
 		return cannotRewind(fmt.Errorf("since the crashed server's last checkpoint, %w", err))
 	}
+	if errors.Is(err, errNoRecord) {
+		return nil
+	}
 	return err
 }
 
-// checkReplayBeforeRewind finds the usual reasons for checkReplayAfterRewind while the data directory is unchanged.
-// Reading the leader's WAL takes time, so it does that only if a database is new or has moved.
-func (j *job) checkReplayBeforeRewind(ctx context.Context, c *replayCheck) error {
-	if err := j.checkHasAllDatabases(ctx); !needsBackup(err) {
-		return err
+// CheckCrashRecovery fails if a start of the stopped server would damage a database. It changes nothing.
+func (r *Rejoin) CheckCrashRecovery(ctx context.Context) error {
+	r.setDefaults()
+	j, d, err := r.readTimelines(ctx)
+	if err == nil {
+		err = j.checkReplayAfterCrash(ctx, d)
 	}
-	return j.checkLeadersWAL(ctx, c)
+	if needsBackup(err) {
+		return fmt.Errorf(`a start could damage a database, so the server needs a rejoin (see "Moved and copied databases" in docs/rejoin.md): %w`, err)
+	}
+	return ctx.Err() // a start reports unreadable files
 }
 
-// checkReplayAfterRewind asks for a base backup if the WAL that pg_rewind has copied, or that the leader has
-// written meanwhile, would damage the server.
+// checkReplayAfterRewind continues checkLeadersWAL with the WAL that the leader has written since. pg_rewind has copied most of it.
 func (j *job) checkReplayAfterRewind(ctx context.Context, c *replayCheck) error {
 	if err := c.readLocalWAL(ctx, j, j.leader.history); err != nil && !errors.Is(err, errNoRecord) {
 		return err
 	}
 	return j.checkLeadersWAL(ctx, c)
-}
-
-// checkLeadersWAL completes the check. If the leader has removed that WAL, any database that the server lacks may have been copied.
-func (j *job) checkLeadersWAL(ctx context.Context, c *replayCheck) error {
-	complete, err := c.readLeadersWAL(ctx, j)
-	switch {
-	case err != nil:
-		return err
-	case c.problem() != nil:
-		return cannotRewind(fmt.Errorf("on the leader, %w", c.problem()))
-	case !complete:
-		return j.checkHasAllDatabases(ctx)
-	}
-	return nil
-}
-
-// checkHasAllDatabases asks for a base backup unless the server has each of the leader's databases, in the same tablespace.
-// The connection limit -2 marks one whose DROP was interrupted.
-func (j *job) checkHasAllDatabases(ctx context.Context) error {
-	rows, err := j.leader.conn.Query(ctx, "SELECT datname::text, oid, dattablespace FROM pg_database WHERE datconnlimit <> -2")
-	if err != nil {
-		return err
-	}
-	var name string
-	var database, tablespace uint32
-	_, err = pgx.ForEachRow(rows, []any{&name, &database, &tablespace}, func() error {
-		if !j.hasDatabaseDir(database, tablespace) {
-			return cannotRewind(fmt.Errorf("the leader has created or moved database %q, and has removed the WAL that shows how", name))
-		}
-		return nil
-	})
-	return err
-}
-
-// hasDatabaseDir reports whether the server has the database's own files in the tablespace, and not only some of its tables.
-func (j *job) hasDatabaseDir(database, tablespace uint32) bool {
-	const defaultTablespace = 1663
-	dir := fmt.Sprintf("pg_tblspc/%d/PG_%d_*", tablespace, j.major)
-	if tablespace == defaultTablespace {
-		dir = "base"
-	}
-	found, _ := fs.Glob(os.DirFS(j.data), fmt.Sprintf("%s/%d/PG_VERSION", dir, database)) // the pattern is well formed
-	return len(found) > 0
 }

@@ -1,7 +1,6 @@
 package rejoin
 
 import (
-	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -64,20 +63,40 @@ func TestRewindAfterTheLeaderHasCopiedADatabase(t *testing.T) {
 	}
 }
 
-func TestRewindWithoutTheLeadersWALNeedsAllDatabases(t *testing.T) {
+func TestRewindChecksTheWALThatOnlyTheArchiveHas(t *testing.T) {
 	t.Parallel()
-	u, old, leader, fileCopy := newShop(t, map[string]string{"wal_keep_size": "0"})
-	u.promote(leader)
-	r := u.newRejoin(old, leader)
-	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
-		const removed = 8192 // initdb begins with the second segment
-		must(t, j.checkLeadersWAL(ctx, j.newReplayCheck(removed)))
-		query(t, leader, fileCopy)
-		if err := j.checkLeadersWAL(ctx, j.newReplayCheck(removed)); !needsBackup(err) {
-			t.Errorf("with a new database: %v", err)
-		}
-		return nil
-	}))
+	for name, c := range map[string]struct{ inShop, want string }{
+		"the template stays":    {"", "pg_rewind to"},
+		"the template changes":  {"INSERT INTO items VALUES (2)", "its template was then changed"},
+		"the archive has a gap": {"", "either there or with restore_command"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			u, old, leader, fileCopy := newShop(t, map[string]string{
+				"wal_keep_size": "0", "autovacuum": "off", "archive_mode": "on", "archive_command": "cp %p ../../archived-%f", "restore_command": "cp ../../archived-%f %p",
+			})
+			u.promote(leader)
+			u.insert(old, "lost")
+			query(t, leader, "SELECT pg_switch_wal()")
+			query(t, leader, fileCopy)
+			segment := query(t, leader, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+			if c.inShop != "" {
+				queryIn(t, u, leader, "shop", c.inShop)
+			}
+			eventually(t, "the leader removes that WAL", func() bool {
+				query(t, leader, "SELECT pg_logical_emit_message(false, '', 'x'), pg_switch_wal()")
+				query(t, leader, "CHECKPOINT")
+				return query(t, leader, "SELECT count(*) FROM pg_ls_waldir() WHERE name = '"+segment+"'") == "0"
+			})
+			if name == "the archive has a gap" {
+				must(t, os.Remove(filepath.Join(leader.DataDir(), "../../archived-"+segment)))
+			}
+			u.rejoin(u.newRejoin(old, leader), old, leader, c.want)
+			if got := queryIn(t, u, old, "snapshot", "SELECT count(*) FROM items"); got != "1" {
+				t.Errorf("the copy has %s rows", got)
+			}
+		})
+	}
 }
 
 func TestBaseBackupDuringWhichADatabaseMovesIsDiscarded(t *testing.T) {
@@ -115,6 +134,9 @@ func TestCrashRecoveryDoesNotCopyADatabaseAgain(t *testing.T) {
 	u.insert(leader, "after the copy")
 	u.awaitRows(n, leader)
 	must(t, n.Stop(pgcluster.Immediate))
+	if err := u.newRejoin(n, leader).CheckCrashRecovery(soon(t)); !needsBackup(err) {
+		t.Errorf("before a start: %v", err)
+	}
 	u.rejoin(u.newRejoin(n, leader), n, leader, "since the crashed server's last checkpoint")
 }
 
@@ -139,5 +161,6 @@ func TestCopyThatACrashedServerHasNotReplayedNeedsNoBaseBackup(t *testing.T) {
 	end := query(t, leader, "SELECT pg_current_wal_flush_lsn()")
 	eventually(t, "the WAL arrives", func() bool { return query(t, n, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
 	must(t, n.Stop(pgcluster.Immediate))
+	must(t, u.newRejoin(n, leader).CheckCrashRecovery(soon(t)))
 	u.rejoin(u.newRejoin(n, leader), n, leader, "no rewind required")
 }

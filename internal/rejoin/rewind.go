@@ -130,7 +130,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
 		return err
 	}
-	if err := j.checkReplayBeforeRewind(ctx, replay); err != nil {
+	if err := j.checkLeadersWAL(ctx, replay); err != nil {
 		return err
 	}
 	if err := j.leader.ensureTimelineCheckpoint(ctx, j.major); err != nil {

@@ -99,12 +99,12 @@ func (r walRecord) dropsTablespace() bool   { return r.resourceManager == 5 && r
 func (r walRecord) createsOrDropsDatabase() bool { return r.resourceManager == 4 }
 
 // databaseCopy returns the OIDs of the destination and the source if the record copies a directory (xl_dbase_create_file_copy_rec).
-func (r walRecord) databaseCopy() (to, tablespace, from uint32, ok bool) {
+func (r walRecord) databaseCopy() (to, from uint32, ok bool) {
 	if !r.createsOrDropsDatabase() || r.kind != 0x00 {
-		return 0, 0, 0, false
+		return 0, 0, false
 	}
 	data := r.prefix[r.mainDataOffset():]
-	return binary.NativeEndian.Uint32(data), binary.NativeEndian.Uint32(data[4:]), binary.NativeEndian.Uint32(data[8:]), true
+	return binary.NativeEndian.Uint32(data), binary.NativeEndian.Uint32(data[8:]), true
 }
 
 // changedDatabase returns the OID of the database that the record creates or drops, or whose page it changes first, or else 0.
