@@ -15,12 +15,15 @@ import (
 func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
 	s := &r.situation
 	complete, err := r.newRejoin("").HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume)
+	damage := r.newRejoin("").CheckCrashRecovery(ctx) // until its first checkpoint, a leader recovers from its last restartpoint
 	r.observeServer()
 	switch now, _ := r.snapshot(); {
 	case now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()): // a promotion renames the last segment
 		return errors.New("a failover has begun meanwhile")
 	case err != nil:
 		return err
+	case damage != nil: // a postmaster may have begun the recovery, and a restartpoint would hide that from the rejoin
+		return errors.Join(damage, killServer(r.Data))
 	case !complete:
 		return fmt.Errorf("it no longer has all the WAL that it wrote on timeline %d, up to %v", s.guard.Timeline, s.order.Resume)
 	}

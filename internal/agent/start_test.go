@@ -102,27 +102,44 @@ func TestStartBesideAnUnrecordedTimeline(t *testing.T) {
 	}
 }
 
+// psql returns the output of a statement, or its error.
+func (s *site) psql(i int, database, sql string) string {
+	url := "postgres://postgres@" + s.nodes[i].ServerAddr() + "/" + database + "?sslmode=disable"
+	out, _ := s.nodes[i].Command(s.cluster.Program("psql"), "-XAtqc", sql, url).CombinedOutput()
+	return strings.TrimSpace(string(out))
+}
+
 // A start would copy the template again, with any later rows that have been written to disk.
-func TestFollowerThatCrashedAfterADatabaseWasCopiedIsRejoined(t *testing.T) {
-	s := startSite(t, failover.Promote)
-	psql := func(i int, database, sql string) string {
-		url := "postgres://postgres@" + s.nodes[i].ServerAddr() + "/" + database + "?sslmode=disable"
-		out, _ := s.nodes[i].Command(s.cluster.Program("psql"), "-XAtqc", sql, url).CombinedOutput() // an error shows in the output
-		return strings.TrimSpace(string(out))
-	}
-	fileCopy := "CREATE DATABASE snapshot TEMPLATE shop"
-	if psql(0, "postgres", "SHOW server_version_num") >= "15" {
-		fileCopy += " STRATEGY FILE_COPY"
-	}
-	s.startAgent(1, 1)
-	psql(0, "postgres", "CREATE DATABASE shop")
-	psql(0, "shop", "CREATE TABLE items AS SELECT 1 AS n")
-	psql(0, "postgres", fileCopy)
-	psql(0, "shop", "INSERT INTO items VALUES (2)")
-	eventually(t, "the follower has the row", func() bool { return psql(1, "shop", "SELECT count(*) FROM items") == "2" })
-	must(t, s.nodes[1].Kill())
-	eventually(t, "the follower runs", func() bool { return psql(1, "shop", "SELECT count(*) FROM items") == "2" })
-	if got := psql(1, "snapshot", "SELECT count(*) FROM items"); got != "1" || rejoiner.RejoinedAt(s.nodes[1].DataDir()).IsZero() {
-		t.Errorf("the copy has %s rows, or the server was not rejoined", got)
+func TestServerThatCrashedAfterADatabaseWasCopiedIsRejoined(t *testing.T) {
+	t.Parallel()
+	for _, promoted := range []bool{false, true} {
+		t.Run(fmt.Sprint("promoted=", promoted), func(t *testing.T) {
+			s := startSite(t, failover.Promote)
+			fileCopy := "CREATE DATABASE snapshot TEMPLATE shop"
+			if s.psql(0, "postgres", "SHOW server_version_num") >= "15" {
+				fileCopy += " STRATEGY FILE_COPY"
+			}
+			s.startAgent(1, 1)
+			s.psql(0, "postgres", "CREATE DATABASE shop")
+			s.psql(0, "shop", "CREATE TABLE items AS SELECT 1 AS n")
+			s.psql(0, "postgres", fileCopy)
+			s.psql(0, "postgres", "CREATE TABLE filler AS SELECT generate_series(1, 200000)") // so that the checkpoint after a promotion lasts
+			s.psql(0, "shop", "INSERT INTO items VALUES (2)")
+			hasRow := func() bool { return s.psql(1, "shop", "SELECT count(*) FROM items") == "2" }
+			eventually(t, "the follower has the row", hasRow)
+			if promoted {
+				must(t, s.runner.Switchover(t.Context(), s.nodes[1].Addr()))
+				s.awaitGuard(1)
+			}
+			must(t, s.nodes[1].Kill())
+			if promoted {
+				s.awaitConcern("a start could damage a database")
+				return
+			}
+			eventually(t, "the follower runs", hasRow)
+			if got := s.psql(1, "snapshot", "SELECT count(*) FROM items"); got != "1" || rejoiner.RejoinedAt(s.nodes[1].DataDir()).IsZero() {
+				t.Errorf("the copy has %s rows, or the server was not rejoined", got)
+			}
+		})
 	}
 }

@@ -157,7 +157,7 @@ func (j *job) checkReplayAfterCrash(ctx context.Context, d divergence) error {
 	return err
 }
 
-// CheckCrashRecovery fails if a start of the stopped server would damage a database. It changes nothing.
+// CheckCrashRecovery fails if the server's recovery from a crash could damage a database. It changes nothing.
 func (r *Rejoin) CheckCrashRecovery(ctx context.Context) error {
 	r.setDefaults()
 	j, d, err := r.readTimelines(ctx)
@@ -165,9 +165,9 @@ func (r *Rejoin) CheckCrashRecovery(ctx context.Context) error {
 		err = j.checkReplayAfterCrash(ctx, d)
 	}
 	if needsBackup(err) {
-		return fmt.Errorf(`a start could damage a database, so the server needs a rejoin (see "Moved and copied databases" in docs/rejoin.md): %w`, err)
+		return fmt.Errorf(`a start could damage a database, so the server needs a rejoin, with a leader that has a free connection (see "Moved and copied databases" in docs/rejoin.md): %w`, err)
 	}
-	return ctx.Err() // a start reports unreadable files
+	return context.Cause(ctx) // a start reports unreadable files
 }
 
 // checkReplayAfterRewind continues checkLeadersWAL with the WAL that the leader has written since. pg_rewind has copied most of it.
