@@ -82,9 +82,10 @@ func (in *Input) canKeepUnreached(old *Node) bool {
 
 // isTooEarlyToDetach reports whether detaching a follower would only prevent keeping the former leader, because
 // none can be promoted. One that has yet to read its WAL, or to end a recovery conflict, may become promotable.
+// If the leader's port is closed, a restored copy could start there and overwrite the followers' WAL, which is worse.
 func (in *Input) isTooEarlyToDetach() bool {
 	old := in.findSilentLeader()
-	return old != nil && in.canKeepUnreached(old) && !slices.ContainsFunc(in.Nodes, func(n Node) bool {
+	return old != nil && old.Down == 0 && in.canKeepUnreached(old) && !slices.ContainsFunc(in.Nodes, func(n Node) bool {
 		n.Unread = false
 		return in.isPromotable(&n) || n.hasEndableConflict()
 	})

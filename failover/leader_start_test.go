@@ -281,6 +281,10 @@ func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
 			silent(in)
 			in.Nodes[1].Failed, in.Nodes[2].Priority = "timeout", NeverPromote
 		}, Choose, Wait},
+		"no candidate, and its port is closed": {func(in *Input) {
+			silent(in)
+			in.Nodes[0].Down, in.Nodes[1].Failed, in.Nodes[2].Priority = in.Now, "timeout", NeverPromote
+		}, Measure, StopReceiver},
 		"the only one has not read its WAL": {func(in *Input) {
 			silent(in)
 			in.Nodes[1].Failed, in.Nodes[2].Unread = "timeout", true
