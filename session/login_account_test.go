@@ -105,6 +105,33 @@ func TestLoginWithoutLeader(t *testing.T) {
 	}
 }
 
+// The follower has the setting as a former leader does.
+func TestLoginWithoutLeaderTakesNoReadOnlyDefaultFromTheServer(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	leader, follower := c.Nodes()[0], c.Nodes()[1]
+	execOnNode(t, leader, "create role guest login", "create role reader login", "alter role reader set default_transaction_read_only = on")
+	execOnNode(t, follower, "alter system set default_transaction_read_only = on", "select pg_reload_conf()")
+	eventually(t, "the follower has the roles and the setting", func() bool {
+		return dialRaw(t, follower.Addr(), nil).queryValue("select current_setting('default_transaction_read_only') || count(*) from pg_db_role_setting") == "on1"
+	})
+	p := startProxy(t, c, nil)
+	p.awaitFollowers(t, 1)
+	pgtest.Must(t, leader.Kill())
+	logins := []map[string]string{{"user": "guest"}, {"user": "reader"}, {"user": "guest", "default_transaction_read_only": "on"}}
+	var sessions []*rawClient
+	for _, params := range logins {
+		sessions = append(sessions, p.dialRaw(t, params))
+	}
+	pgtest.Must(t, leader.Start(t.Context()))
+	const onLeader = "select current_setting('transaction_read_only') from pg_current_wal_insert_lsn()"
+	for i, params := range logins {
+		if got, want := sessions[i].queryValue(onLeader), dialRaw(t, leader.Addr(), params).queryValue(onLeader); got != want {
+			t.Errorf("%v: got %s, want %s", params, got, want)
+		}
+	}
+}
+
 // TestServersWithOtherDefaults checks that query results do not depend on the configuration of the
 // node that runs them, for both reported and unreported settings.
 func TestServersWithOtherDefaults(t *testing.T) {

@@ -115,11 +115,17 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 		return g, nil
 	}
 	var dialed topology.Instant
-	err := s.withAnyConn(func(c *backend.Conn) error {
+	var fenced bool
+	err := s.withAnyConn(func(c *backend.Conn) (err error) {
 		if !paramsValidlyEncoded(c.Params) {
 			return clienterr.ErrUnexpectedResponse
 		}
 		g, dialed = newServerGreeting(c.Params), c.Dialed
+		if fenced, err = s.mayBeFenced(c); err != nil {
+			return err
+		} else if fenced { // the session would carry the value to the next leader
+			g.settings.Begun[readOnlySetting] = "off"
+		}
 		g.notices = c.Notices
 		g.settings.Others, g.settings.Values = c.Others, c.Triggered
 		for name := range c.Triggered {
@@ -133,10 +139,28 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 		return g, err
 	}
 	a.RecordSuccessfulServerLogin(s.connSpec.login, key, dialed)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.greetings.put(key, g, maxCacheBytes/maxServerGreetings)
+	if !fenced {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.greetings.put(key, g, maxCacheBytes/maxServerGreetings)
+	}
 	return g, nil
+}
+
+const readOnlySetting = "default_transaction_read_only"
+
+// mayBeFenced reports whether c is read-only because of its server's configuration, which a leader change sets on
+// the former leader. Only the write lease shows that a server is not that one.
+func (s *session) mayBeFenced(c *backend.Conn) (bool, error) {
+	if c.Params[readOnlySetting] != "on" {
+		return false, nil
+	}
+	if _, leads := s.srv.leaderEpochIfWritable(c.Node); leads {
+		return false, nil
+	}
+	source, err := s.queryAndRollBack(c, "BEGIN ISOLATION LEVEL READ COMMITTED; RESET "+readOnlySetting+
+		"; SELECT source FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '"+readOnlySetting+"'")
+	return source == "configuration file" || source == "default", err // the latter if it has been reset since
 }
 
 // paramsValidlyEncoded reports whether the parameter values are valid UTF-8, if client_encoding is
