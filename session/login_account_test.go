@@ -1,15 +1,18 @@
 package session_test
 
 import (
+	"bytes"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // loginResult logs in and returns the final value of each reported parameter, sorted, followed by the
@@ -106,7 +109,7 @@ func TestLoginWithoutLeader(t *testing.T) {
 }
 
 // The follower has the setting as a former leader does.
-func TestLoginWithoutLeaderTakesNoReadOnlyDefaultFromTheServer(t *testing.T) {
+func TestLoginWaitsForTheLeaderIfTheServerIsReadOnly(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := c.Nodes()[0], c.Nodes()[1]
@@ -118,17 +121,41 @@ func TestLoginWithoutLeaderTakesNoReadOnlyDefaultFromTheServer(t *testing.T) {
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
 	pgtest.Must(t, leader.Kill())
-	logins := []map[string]string{{"user": "guest"}, {"user": "reader"}, {"user": "guest", "default_transaction_read_only": "on"}}
-	var sessions []*rawClient
-	for _, params := range logins {
-		sessions = append(sessions, p.dialRaw(t, params))
-	}
-	pgtest.Must(t, leader.Start(t.Context()))
-	const onLeader = "select current_setting('transaction_read_only') from pg_current_wal_insert_lsn()"
-	for i, params := range logins {
-		if got, want := sessions[i].queryValue(onLeader), dialRaw(t, leader.Addr(), params).queryValue(onLeader); got != want {
-			t.Errorf("%v: got %s, want %s", params, got, want)
+	eventually(t, "the proxy has no leader", func() bool { return p.board.View().Leader == topology.NoLeader })
+	reader := p.dialRaw(t, map[string]string{"user": "reader"})
+	started := make(chan error, 1)
+	go func() {
+		const waits = "select count(*) > 0 from pg_stat_activity where usename = 'guest' and query = 'ROLLBACK'"
+		for err := error(nil); err == nil && t.Context().Err() == nil; time.Sleep(10 * time.Millisecond) {
+			var out []byte
+			if out, err = follower.Command(c.Program("psql"), "-XAtc", waits, follower.URL("postgres")).Output(); bytes.HasPrefix(out, []byte("t")) {
+				break
+			}
 		}
+		started <- leader.Start(t.Context())
+	}()
+	guest := p.dialRaw(t, map[string]string{"user": "guest"})
+	pgtest.Must(t, <-started)
+	if got := guest.queryValue(readOnlyOnLeader) + " " + reader.queryValue(readOnlyOnLeader); got != "off on" {
+		t.Errorf("got %s", got)
+	}
+}
+
+const readOnlyOnLeader = "select current_setting('transaction_read_only') from pg_current_wal_insert_lsn()"
+
+func TestSessionDoesNotKeepAReadOnlyDefaultFromAReload(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{})
+	leader := c.Nodes()[0]
+	p := startProxy(t, c, func(s *settings) { s.pool.Size = 1 })
+	plain, frozen := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	frozen.queryValue("select set_config('default_transaction_read_only', 'on', false)")
+	for _, value := range []string{"on", "off"} {
+		execOnNode(t, leader, "alter system set default_transaction_read_only = "+value, "select pg_reload_conf()")
+		eventually(t, "the session follows the server", func() bool { return plain.queryValue(readOnlyOnLeader) == value })
+	}
+	if got := frozen.queryValue(readOnlyOnLeader); got != "on" {
+		t.Errorf("the session's own value is %s", got)
 	}
 }
 

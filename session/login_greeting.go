@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -114,27 +115,12 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 	if g != nil {
 		return g, nil
 	}
-	var dialed topology.Instant
-	var fenced bool
-	err := s.withAnyConn(func(c *backend.Conn) (err error) {
-		if !paramsValidlyEncoded(c.Params) {
-			return clienterr.ErrUnexpectedResponse
+	g, dialed, fenced, err := s.readServerGreeting()
+	if err == nil && fenced { // the session would stay read-only on the next leader
+		if _, noLeader := s.awaitLeaderUntil(time.Now().Add(s.srv.options().LeaderWait)); noLeader == nil {
+			g, dialed, fenced, err = s.readServerGreeting()
 		}
-		g, dialed = newServerGreeting(c.Params), c.Dialed
-		if fenced, err = s.mayBeFenced(c); err != nil {
-			return err
-		} else if fenced { // the session would carry the value to the next leader
-			g.settings.Begun[readOnlySetting] = "off"
-		}
-		g.notices = c.Notices
-		g.settings.Others, g.settings.Values = c.Others, c.Triggered
-		for name := range c.Triggered {
-			if _, reported := g.settings.Begun[name]; reported {
-				g.settings.Begun[name] = c.Others[name]
-			}
-		}
-		return nil
-	})
+	}
 	if err != nil || a.HasLoginTriggers {
 		return g, err
 	}
@@ -147,20 +133,40 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 	return g, nil
 }
 
+// readServerGreeting takes the greeting from a server connection, which was opened at the returned instant.
+func (s *session) readServerGreeting() (g *serverGreeting, dialed topology.Instant, mayBeFenced bool, err error) {
+	err = s.withAnyConn(func(c *backend.Conn) (err error) {
+		if !paramsValidlyEncoded(c.Params) {
+			return clienterr.ErrUnexpectedResponse
+		}
+		g, dialed, mayBeFenced = newServerGreeting(c.Params), c.Dialed, false
+		g.notices = c.Notices
+		g.settings.Others, g.settings.Values = c.Others, c.Triggered
+		for name := range c.Triggered {
+			if _, reported := g.settings.Begun[name]; reported {
+				g.settings.Begun[name] = c.Others[name]
+			}
+		}
+		if g.settings.Begun[readOnlySetting] == "on" {
+			g.settings.Begun[readOnlySetting], mayBeFenced, err = s.checkReadOnlyDefault(c)
+		}
+		return err
+	})
+	return g, dialed, mayBeFenced, err
+}
+
 const readOnlySetting = "default_transaction_read_only"
 
-// mayBeFenced reports whether c is read-only because of its server's configuration, which a leader change sets on
-// the former leader. Only the write lease shows that a server is not that one.
-func (s *session) mayBeFenced(c *backend.Conn) (bool, error) {
-	if c.Params[readOnlySetting] != "on" {
-		return false, nil
-	}
-	if _, leads := s.srv.leaderEpochIfWritable(c.Node); leads {
-		return false, nil
-	}
+// checkReadOnlyDefault is for a connection that began read-only. It returns the default's present value, and whether a
+// leader change may have set it. Only the write lease shows that a server is not a former leader.
+func (s *session) checkReadOnlyDefault(c *backend.Conn) (value string, mayBeFenced bool, err error) {
+	_, leads := s.srv.leaderEpochIfWritable(c.Node)
 	source, err := s.queryAndRollBack(c, "BEGIN ISOLATION LEVEL READ COMMITTED; RESET "+readOnlySetting+
-		"; SELECT source FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '"+readOnlySetting+"'")
-	return source == "configuration file" || source == "default", err // the latter if it has been reset since
+		"; SELECT CASE WHEN setting::boolean THEN source ELSE 'off' END FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '"+readOnlySetting+"'")
+	if source == "off" {
+		return "off", false, err
+	}
+	return "on", !leads && (source == "configuration file" || source == ""), err // empty if the role may not read pg_settings
 }
 
 // paramsValidlyEncoded reports whether the parameter values are valid UTF-8, if client_encoding is

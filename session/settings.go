@@ -168,6 +168,10 @@ func (s *session) settingsNeedingQuery(dirty string) []string {
 		// whether the command was SET or RESET.
 		return reported && setting.IsASCII(value) && !s.connDefaultDiffers(name)
 	})
+	// The report may come from a reload of the server's configuration, whose value must not follow the session to the next leader.
+	if s.reportedParams[readOnlySetting] == "on" && s.settings.Values[readOnlySetting] != "on" && !route.HasSetting(dirty, readOnlySetting) {
+		names = append(names, readOnlySetting)
+	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }
