@@ -8,22 +8,27 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
 // resumeLeader starts the server as the leader of its timeline again, under the lease that came with
 // the order. The server may be running as a follower, because of its guard.
 func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
 	s := &r.situation
-	complete, err := r.newRejoin("").HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume)
-	damage := r.newRejoin("").CheckCrashRecovery(ctx) // until its first checkpoint, a leader recovers from its last restartpoint
+	job := r.newRejoin("")
+	job.LedTimeline = s.guard.Led
+	if err := job.CheckCrashRecovery(ctx); errors.Is(err, rejoiner.ErrWouldDamage) && !readServerState(r.Data).writable {
+		return errors.Join(err, killServer(r.Data)) // a postmaster may have begun the recovery, and a restartpoint would hide that from the rejoin
+	} else if err != nil {
+		return err
+	}
+	complete, err := job.HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume)
 	r.observeServer()
 	switch now, _ := r.snapshot(); {
 	case now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()): // a promotion renames the last segment
 		return errors.New("a failover has begun meanwhile")
 	case err != nil:
 		return err
-	case damage != nil: // a postmaster may have begun the recovery, and a restartpoint would hide that from the rejoin
-		return errors.Join(damage, killServer(r.Data))
 	case !complete:
 		return fmt.Errorf("it no longer has all the WAL that it wrote on timeline %d, up to %v", s.guard.Timeline, s.order.Resume)
 	}

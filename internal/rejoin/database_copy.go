@@ -17,7 +17,7 @@ import (
 type replayCheck struct {
 	major int
 	next  lsn.LSN // the first record that has not been read
-	until lsn.LSN // the files are older than any move, copy or new tablespace from here on
+	until lsn.LSN // after a crash, where the moves and copies begin that recovery can repeat; otherwise noEnd
 
 	copies    map[uint32][]uint32 // by template, the databases that were copied from it
 	intact    map[uint32]bool     // for each such database that still exists, whether its template is unchanged
@@ -32,12 +32,12 @@ func (j *job) newReplayCheck(from lsn.LSN) *replayCheck {
 func (c *replayCheck) visit(r walRecord) {
 	c.next = r.end
 	switch to, from, isCopy := r.databaseCopy(); {
-	case (isCopy || r.createsTablespace()) && r.start >= c.until:
+	case isCopy && r.start >= c.until:
 	case isCopy && to == from:
 		c.permanent = fmt.Errorf("database %d was moved to another tablespace", to)
 	case isCopy:
 		c.copies[from], c.intact[to] = append(c.copies[from], to), true
-	case r.dropsTablespace():
+	case r.dropsTablespace() && c.until == noEnd: // after a crash, it would only leave a link behind
 		c.dropped = true
 	case c.dropped && r.createsTablespace(): // at the same path, the new one's files would keep the old link from being removed
 		c.permanent = errors.New("a tablespace was dropped and another created")
@@ -70,7 +70,7 @@ func (c *replayCheck) readLocalWAL(ctx context.Context, j *job, h history) error
 	defer closeWAL()
 	readPage := wal.readPage
 	wal.readPage = func(address uint64) ([]byte, error) {
-		if c.next >= c.until && len(c.intact) == 0 { // a delayed standby can have much more WAL
+		if c.permanent != nil || c.next >= c.until && len(c.intact) == 0 { // a delayed standby can have much more WAL
 			return nil, nil
 		}
 		return readPage(address)
@@ -143,6 +143,11 @@ func (j *job) checkReplayAfterCrash(ctx context.Context, d divergence) error {
 	}
 	c := j.newReplayCheck(d.control.redo)
 	c.until = d.control.minRecovery
+	if i := len(d.history) - 1; d.history[i].id == j.LedTimeline { // a recovery with standby.signal moves that point past the leader's own WAL
+		if c.until = 0; i > 0 {
+			c.until = d.history[i-1].end
+		}
+	}
 	err := c.readLocalWAL(ctx, j, d.history)
 	if errors.Is(err, errNoRecord) { // it may be in the archive
 		c.next = d.control.checkpoint
@@ -157,7 +162,11 @@ func (j *job) checkReplayAfterCrash(ctx context.Context, d divergence) error {
 	return err
 }
 
-// CheckCrashRecovery fails if the server's recovery from a crash could damage a database. It changes nothing.
+// ErrWouldDamage means that the server's recovery from a crash could damage a database.
+var ErrWouldDamage = errors.New("a start could damage a database")
+
+// CheckCrashRecovery returns ErrWouldDamage, or the reason that ctx has ended, or nil. It changes nothing. Until its first
+// checkpoint, a leader is at risk too, because it recovers from its last restartpoint.
 func (r *Rejoin) CheckCrashRecovery(ctx context.Context) error {
 	r.setDefaults()
 	j, d, err := r.readTimelines(ctx)
@@ -165,7 +174,7 @@ func (r *Rejoin) CheckCrashRecovery(ctx context.Context) error {
 		err = j.checkReplayAfterCrash(ctx, d)
 	}
 	if needsBackup(err) {
-		return fmt.Errorf(`a start could damage a database, so the server needs a rejoin, with a leader that has a free connection (see "Moved and copied databases" in docs/rejoin.md): %w`, err)
+		return fmt.Errorf(`%w, so the server needs a rejoin, with a leader that has a free connection (see "Moved and copied databases" in docs/rejoin.md): %w`, ErrWouldDamage, err)
 	}
 	return context.Cause(ctx) // a start reports unreadable files
 }

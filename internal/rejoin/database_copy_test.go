@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -134,7 +135,7 @@ func TestCrashRecoveryDoesNotCopyADatabaseAgain(t *testing.T) {
 	u.insert(leader, "after the copy")
 	u.awaitRows(n, leader)
 	must(t, n.Stop(pgcluster.Immediate))
-	if err := u.newRejoin(n, leader).CheckCrashRecovery(soon(t)); !needsBackup(err) {
+	if err := u.newRejoin(n, leader).CheckCrashRecovery(soon(t)); !errors.Is(err, ErrWouldDamage) {
 		t.Errorf("before a start: %v", err)
 	}
 	u.rejoin(u.newRejoin(n, leader), n, leader, "since the crashed server's last checkpoint")
@@ -163,4 +164,17 @@ func TestCopyThatACrashedServerHasNotReplayedNeedsNoBaseBackup(t *testing.T) {
 	must(t, n.Stop(pgcluster.Immediate))
 	must(t, u.newRejoin(n, leader).CheckCrashRecovery(soon(t)))
 	u.rejoin(u.newRejoin(n, leader), n, leader, "no rewind required")
+}
+
+func TestCrashAfterATablespaceIsReplacedDamagesNothing(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"allow_in_place_tablespaces": "on", "checkpoint_timeout": "1h"})
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	for _, sql := range []string{"CREATE TABLESPACE old LOCATION ''", "DROP TABLESPACE old", "CREATE TABLESPACE new LOCATION ''"} {
+		query(t, leader, sql)
+	}
+	u.insert(leader, "after the tablespace")
+	u.awaitRows(n, leader)
+	must(t, n.Stop(pgcluster.Immediate))
+	must(t, u.newRejoin(n, leader).CheckCrashRecovery(soon(t)))
 }
