@@ -149,13 +149,17 @@ func TestSessionDoesNotKeepAReadOnlyDefaultFromAReload(t *testing.T) {
 	leader := c.Nodes()[0]
 	p := startProxy(t, c, func(s *settings) { s.pool.Size = 1 })
 	plain, frozen := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	frozen.queryValue("select set_config('default_transaction_read_only', 'on', false)")
+	var asked *rawClient
 	for _, value := range []string{"on", "off"} {
 		execOnNode(t, leader, "alter system set default_transaction_read_only = "+value, "select pg_reload_conf()")
 		eventually(t, "the session follows the server", func() bool { return plain.queryValue(readOnlyOnLeader) == value })
+		if value == "on" {
+			frozen.exchange(query("set default_transaction_read_only = on"))
+			asked = p.dialRaw(t, map[string]string{"default_transaction_read_only": "on"})
+		}
 	}
-	if got := frozen.queryValue(readOnlyOnLeader); got != "on" {
-		t.Errorf("the session's own value is %s", got)
+	if got := frozen.queryValue(readOnlyOnLeader) + " " + asked.queryValue(readOnlyOnLeader); got != "on on" {
+		t.Errorf("the sessions' own values are %s", got)
 	}
 }
 

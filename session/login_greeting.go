@@ -157,12 +157,15 @@ func (s *session) readServerGreeting() (g *serverGreeting, dialed topology.Insta
 
 const readOnlySetting = "default_transaction_read_only"
 
+// readOnlySourceQuery returns off, or the source of the connection's default.
+const readOnlySourceQuery = "BEGIN ISOLATION LEVEL READ COMMITTED; RESET " + readOnlySetting +
+	"; SELECT CASE WHEN setting::boolean THEN source ELSE 'off' END FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '" + readOnlySetting + "'"
+
 // checkReadOnlyDefault is for a connection that began read-only. It returns the default's present value, and whether a
 // leader change may have set it. Only the write lease shows that a server is not a former leader.
 func (s *session) checkReadOnlyDefault(c *backend.Conn) (value string, mayBeFenced bool, err error) {
 	_, leads := s.srv.leaderEpochIfWritable(c.Node)
-	source, err := s.queryAndRollBack(c, "BEGIN ISOLATION LEVEL READ COMMITTED; RESET "+readOnlySetting+
-		"; SELECT CASE WHEN setting::boolean THEN source ELSE 'off' END FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '"+readOnlySetting+"'")
+	source, err := s.queryAndRollBack(c, readOnlySourceQuery)
 	if source == "off" {
 		return "off", false, err
 	}
@@ -209,7 +212,7 @@ func (g *serverGreeting) withStartupSettings(startupSettings map[string]string) 
 func (g *serverGreeting) initialSettings(startupSettings map[string]string) *backend.Settings {
 	own := make(map[string]string)
 	for name, value := range startupSettings {
-		if base, known := g.settings.Base(name); !known || base != value {
+		if base, known := g.settings.Base(name); !known || base != value || name == readOnlySetting && value == "on" { // the server may lose that default
 			own[name] = value
 		}
 	}

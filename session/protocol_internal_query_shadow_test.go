@@ -31,7 +31,7 @@ func queriesOnClientConnections() []string {
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false, "app.text"), setting.AtDefaultQuery(names),
 		pinCheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
 		buildOpenCursorsQuery(",'c'"), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"), parseSettingsQuery,
-		mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),
+		readOnlySourceQuery, mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),
 		setting.SwapQuery([]setting.Assignment{{Name: "timezone"}, {Name: "role", Value: "postgres", HasValue: true}},
 			[]setting.Assignment{{Name: "search_path", Value: "tenant, pg_catalog"}}),
 	)

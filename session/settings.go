@@ -165,11 +165,11 @@ func (s *session) settingsNeedingQuery(dirty string) []string {
 	names = slices.DeleteFunc(names, func(name string) bool {
 		value, reported := s.reportedParam(name)
 		// If the connection's default differs from the session's, the reported value does not show
-		// whether the command was SET or RESET.
-		return reported && setting.IsASCII(value) && !s.connDefaultDiffers(name)
+		// whether the command was SET or RESET. If a reload has made the connection read-only, a SET causes no report.
+		return reported && name != readOnlySetting && setting.IsASCII(value) && !s.connDefaultDiffers(name)
 	})
 	// The report may come from a reload of the server's configuration, whose value must not follow the session to the next leader.
-	if s.reportedParams[readOnlySetting] == "on" && s.settings.Values[readOnlySetting] != "on" && !route.HasSetting(dirty, readOnlySetting) {
+	if s.reportedParams[readOnlySetting] == "on" && s.settings.Values[readOnlySetting] != "on" {
 		names = append(names, readOnlySetting)
 	}
 	slices.Sort(names)
@@ -306,6 +306,10 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 			continue
 		}
 		values[name], set[name] = value, value
+		if told, reported := s.reportedParam(name); reported && name == readOnlySetting && told != value {
+			s.deferParameterStatus(name)
+			s.setReportedParam(name, value)
+		}
 	}
 	for _, name := range s.reportedParamNames() {
 		value, _ := s.reportedParam(name)
