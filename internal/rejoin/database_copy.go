@@ -17,11 +17,12 @@ import (
 type replayCheck struct {
 	major int
 	next  lsn.LSN // the first record that has not been read
-	until lsn.LSN // after a crash, where the moves and copies begin that recovery can repeat; otherwise noEnd
+	until lsn.LSN // after a crash, the end of the commands that recovery repeats; otherwise noEnd
 
 	copies    map[uint32][]uint32 // by template, the databases that were copied from it
 	intact    map[uint32]bool     // for each such database that still exists, whether its template is unchanged
-	dropped   bool                // a tablespace has been dropped
+	created   bool                // a tablespace has been created
+	dropped   bool                // one has been dropped whose link exists during the replay
 	permanent error               // a problem that no later record ends
 }
 
@@ -32,15 +33,17 @@ func (j *job) newReplayCheck(from lsn.LSN) *replayCheck {
 func (c *replayCheck) visit(r walRecord) {
 	c.next = r.end
 	switch to, from, isCopy := r.databaseCopy(); {
-	case isCopy && r.start >= c.until:
+	case (isCopy || r.createsTablespace()) && r.start >= c.until:
 	case isCopy && to == from:
 		c.permanent = fmt.Errorf("database %d was moved to another tablespace", to)
 	case isCopy:
 		c.copies[from], c.intact[to] = append(c.copies[from], to), true
-	case r.dropsTablespace() && c.until == noEnd: // after a crash, it would only leave a link behind
-		c.dropped = true
+	case r.dropsTablespace():
+		c.dropped = c.created || c.until == noEnd // a crashed server has removed the link, unless the replay creates it again
 	case c.dropped && r.createsTablespace(): // at the same path, the new one's files would keep the old link from being removed
 		c.permanent = errors.New("a tablespace was dropped and another created")
+	case r.createsTablespace():
+		c.created = true
 	default:
 		changed := r.changedDatabase(c.major)
 		for _, database := range c.copies[changed] {
@@ -48,7 +51,7 @@ func (c *replayCheck) visit(r walRecord) {
 				c.intact[database] = false
 			}
 		}
-		if delete(c.copies, changed); r.createsOrDropsDatabase() {
+		if delete(c.copies, changed); r.createsOrDropsDatabase() && r.start < c.until { // the server would show the database until it replays a later drop
 			delete(c.intact, changed)
 		}
 	}

@@ -166,15 +166,43 @@ func TestCopyThatACrashedServerHasNotReplayedNeedsNoBaseBackup(t *testing.T) {
 	u.rejoin(u.newRejoin(n, leader), n, leader, "no rewind required")
 }
 
-func TestCrashAfterATablespaceIsReplacedDamagesNothing(t *testing.T) {
+func TestCrashAfterATablespaceIsReplaced(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 1, map[string]string{"allow_in_place_tablespaces": "on", "checkpoint_timeout": "1h"})
-	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-	for _, sql := range []string{"CREATE TABLESPACE old LOCATION ''", "DROP TABLESPACE old", "CREATE TABLESPACE new LOCATION ''"} {
-		query(t, leader, sql)
+	for _, repeatsCreation := range []bool{false, true} {
+		u := newUnattended(t, 1, map[string]string{"allow_in_place_tablespaces": "on", "checkpoint_timeout": "1h"})
+		leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		query(t, leader, "CREATE TABLESPACE old LOCATION ''")
+		if !repeatsCreation {
+			query(t, leader, "CHECKPOINT")
+			u.insert(leader, "after the checkpoint")
+			u.awaitRows(n, leader)
+			query(t, n, "CHECKPOINT")
+		}
+		query(t, leader, "DROP TABLESPACE old")
+		query(t, leader, "CREATE TABLESPACE new LOCATION ''")
+		u.insert(leader, "after the tablespace")
+		u.awaitRows(n, leader)
+		must(t, n.Stop(pgcluster.Immediate))
+		if err := u.newRejoin(n, leader).CheckCrashRecovery(soon(t)); errors.Is(err, ErrWouldDamage) != repeatsCreation {
+			t.Errorf("repeatsCreation=%t: %v", repeatsCreation, err)
+		}
 	}
-	u.insert(leader, "after the tablespace")
+}
+
+func TestDropThatIsNotReplayedDoesNotHideACopy(t *testing.T) {
+	t.Parallel()
+	u, leader, n, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
+	query(t, leader, fileCopy)
+	queryIn(t, u, leader, "shop", "INSERT INTO items VALUES (2)")
+	u.insert(leader, "after the copy")
 	u.awaitRows(n, leader)
+	query(t, n, "SELECT pg_wal_replay_pause()")
+	eventually(t, "replay pauses", func() bool { return query(t, n, "SELECT pg_get_wal_replay_pause_state()") == "paused" })
+	query(t, leader, "DROP DATABASE snapshot")
+	end := query(t, leader, "SELECT pg_current_wal_flush_lsn()")
+	eventually(t, "the WAL arrives", func() bool { return query(t, n, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
 	must(t, n.Stop(pgcluster.Immediate))
-	must(t, u.newRejoin(n, leader).CheckCrashRecovery(soon(t)))
+	if err := u.newRejoin(n, leader).CheckCrashRecovery(soon(t)); !errors.Is(err, ErrWouldDamage) {
+		t.Errorf("got %v", err)
+	}
 }
