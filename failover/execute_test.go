@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -187,4 +188,24 @@ func TestChangeOfUpstreamEndsAHungSlotSyncWorker(t *testing.T) {
 	w.awaitValue(1, worker+" AND wait_event = 'LibpqwalreceiverReceive'", "1")
 	setUpstream("host", pgops.UnreachableHostForEpoch(1))
 	w.awaitValue(1, worker, "0")
+}
+
+func TestSwitchoverToAStuckFollowerHoldsNoWrite(t *testing.T) {
+	t.Parallel()
+	o := fastOptions()
+	o.Drain = 2 * time.Second
+	w := startCluster(t, o, twoFollowers)
+	w.awaitLeader(0, 1)
+	eventually(t, "the follower is seen to stream", func() bool { return w.Status().Nodes[1].Streaming })
+	must(t, w.nodes[1].PauseReplay(soon(t)))
+	w.exec(0, "CREATE TABLE unreplayed ()")
+	epoch := w.decider.State().Decree.Epoch
+	if err := w.Switchover(soon(t), w.nodes[1].Addr()); err == nil || !strings.Contains(err.Error(), "has replayed only") {
+		t.Errorf("the switchover: %v", err)
+	}
+	if now := w.decider.State().Decree.Epoch; now != epoch {
+		t.Errorf("the epoch has changed from %d to %d", epoch, now)
+	}
+	must(t, w.nodes[1].ResumeReplay(soon(t)))
+	must(t, w.Switchover(soon(t), w.nodes[1].Addr()))
 }

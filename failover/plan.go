@@ -25,7 +25,7 @@ type Settings struct {
 	MaxLost uint64
 	// RequireAll allows a promotion only if the final LSN of every follower is known.
 	RequireAll bool
-	// Drain is how long a switchover may block writes before it is aborted.
+	// Drain is how long a switchover may block writes. It is aborted in time for that.
 	Drain time.Duration
 	// RequireFence allows a promotion only after the fence hook has succeeded.
 	RequireFence bool

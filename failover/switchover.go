@@ -65,6 +65,10 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 // blocked while the target catches up.
 const maxSwitchoverLag = 16 << 20
 
+// switchoverReplayLimit is how long a switchover waits for its target. The rest of Drain is for reopening
+// the leader, because by default waiting clients fail when Drain has passed.
+func (in *Input) switchoverReplayLimit() time.Duration { return in.Drain * 4 / 5 }
+
 // switchoverTarget returns the requested follower or, if none was requested, the best one by
 // comparePreference and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
 // is set, is a synchronous standby.
@@ -89,7 +93,7 @@ func (in *Input) switchoverTarget() *Node {
 // planSwitchover plans the part of a switchover between the fence (the proxies have stopped
 // writing) and the choice of the follower to promote. It makes the former leader read-only, stops
 // the other followers' WAL receivers, and waits until that follower has replayed all WAL. If this
-// takes longer than Settings.Drain, it restores the former leader. If the former leader is lost,
+// takes longer than switchoverReplayLimit, it restores the former leader. If the former leader is lost,
 // the switchover becomes a failover. A former leader that has an agent is shut down last.
 func (in *Input) planSwitchover() Step {
 	if !in.Fenced {
@@ -107,7 +111,7 @@ func (in *Input) planSwitchover() Step {
 		return Step{Phase: Fence, Node: c.Old, Why: "waiting for a health check of the former leader"}
 	}
 	target := in.switchoverTarget()
-	if target == nil || in.Now.Since(in.Since) > in.Drain {
+	if target == nil || in.Now.Since(in.Since) > in.switchoverReplayLimit() {
 		return in.restoreOldLeader("the switchover was aborted: " + in.describeReplayProgress(target))
 	}
 	if why := old.Refused[RunFenceHook]; why != "" && in.RequireFence && !old.Fenced {

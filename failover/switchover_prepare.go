@@ -11,6 +11,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -55,6 +56,9 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 				return err
 			}
 		}
+		if err := r.awaitTargetReplay(ctx, target.Address, leader.Received, in.switchoverReplayLimit()); err != nil {
+			return err
+		}
 	}
 	if leader.CanShutDown {
 		r.checkpointBeforeShutdown(ctx, leader)
@@ -77,6 +81,23 @@ func (r *Runner) awaitRestartedLeader(ctx context.Context, askedAt topology.Inst
 		}
 	}
 	return in, nil
+}
+
+// awaitTargetReplay fails if the target does not replay the leader's flushed WAL within the limit. Clients would
+// otherwise wait that long for a switchover that is then aborted. The plan judges the target in any other case.
+func (r *Runner) awaitTargetReplay(ctx context.Context, target string, flushed lsn.LSN, limit time.Duration) error {
+	p := r.probeFor(target)
+	for begun := time.Now(); p != nil && isRecordEnd(flushed) && ctx.Err() == nil; time.Sleep(fastInterval) {
+		n := p.snapshot()
+		if !n.isReachable() || !n.Follower || n.Replayed >= flushed {
+			break
+		}
+		if time.Since(begun) > limit {
+			return fmt.Errorf("%s has replayed only %v of %v after %v: look there for a recovery conflict, an apply delay or paused replay", target, n.Replayed, flushed, limit)
+		}
+		p.requestHealthCheck()
+	}
+	return nil
 }
 
 // restartGrace is the time that a switchover allows for the leader's restart, and again for its followers to reconnect.
