@@ -116,12 +116,18 @@ func explainRequestError(host, defaultAddress string, err error) error {
 	var detail *url.Error
 	if errors.As(err, &detail) {
 		err = detail.Err
+		if last, invalid := url.Parse(detail.URL); invalid == nil { // after a redirect, that is the coordinator
+			host = cmp.Or(EscapeText(last.Host), host)
+		}
 	}
-	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		return fmt.Errorf("%s has stopped, or does not speak HTTP: if that is the port for clients, use the address of the key http instead (%s by default)", host, defaultAddress)
+	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+	if closed {
+		err = fmt.Errorf("%s has stopped, or does not speak HTTP: if that is the port for clients, use the address of the key http instead (%s by default)", host, defaultAddress)
+	} else {
+		err = fmt.Errorf("no response from a proxy at %s: %w", host, err)
 	}
-	if errors.Is(err, context.DeadlineExceeded) && detail != nil && detail.Op == "Post" {
-		err = fmt.Errorf("%w; the command may still be in progress: see lsnproxy status", err)
+	if (closed || errors.Is(err, context.DeadlineExceeded)) && detail != nil && detail.Op == "Post" {
+		return fmt.Errorf("%w; the command may still be in progress: see lsnproxy status", err)
 	}
-	return fmt.Errorf("no response from a proxy at %s: %w", host, err)
+	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -86,5 +87,15 @@ func TestBaseURL(t *testing.T) {
 		if got := baseURL(address); got != want {
 			t.Errorf("%s: %s, want %s", address, got, want)
 		}
+	}
+}
+
+func TestErrorNamesTheCoordinatorThatStopped(t *testing.T) {
+	stops := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer stops.Close()
+	coordinator := stops.Listener.Addr().String()
+	r := Client{Address: listenGuarded(t, "127.0.0.1:0", "", "", &coordinator), Credentials: Credentials{Token: "secret"}}
+	if err := r.Call("POST", "/switchover", nil); err == nil || !strings.HasPrefix(err.Error(), coordinator+" has stopped") || !strings.Contains(err.Error(), "may still be in progress") {
+		t.Errorf("got %v", err)
 	}
 }
