@@ -44,6 +44,7 @@ func (c *replayCheck) visit(r walRecord) {
 		c.permanent = errors.New("a tablespace was dropped and another created")
 	case r.createsTablespace():
 		c.created = true
+	case r.isHintImage(): // a read causes it, and the copy may have those hints
 	default:
 		changed := r.changedDatabase(c.major)
 		for _, database := range c.copies[changed] {
@@ -115,6 +116,19 @@ func (j *job) checkLeadersWAL(ctx context.Context, c *replayCheck) error {
 		return cannotRewind(fmt.Errorf("on the leader, %w", c.problem()))
 	case !complete:
 		return cannotRewind(fmt.Errorf("could not read the leader's WAL after %v, either there or with restore_command", c.next))
+	}
+	return nil
+}
+
+// checkDivergedWAL asks for a base backup if the WAL that a rewind would discard moves a database or replaces a tablespace.
+// pg_rewind finds changed blocks by their path, so it misses those of a database that was moved away and back.
+func (j *job) checkDivergedWAL(ctx context.Context, d divergence) error {
+	c := j.newReplayCheck(d.branch)
+	if err := c.readLocalWAL(ctx, j, d.history); err != nil && !errors.Is(err, errNoRecord) { // pg_rewind fails if it needs that WAL
+		return err
+	}
+	if c.permanent != nil {
+		return cannotRewind(fmt.Errorf("in the server's diverged WAL, %w", c.permanent))
 	}
 	return nil
 }

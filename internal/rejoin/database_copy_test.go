@@ -43,6 +43,7 @@ func TestRewindAfterTheLeaderHasCopiedADatabase(t *testing.T) {
 	}{
 		"the template stays":      {"off", "", "SELECT 1", "pg_rewind to"},
 		"the template changes":    {"off", "INSERT INTO items VALUES (2)", "CHECKPOINT", "its template was then changed"},
+		"the template is read":    {"off", "SELECT count(*) FROM items", "CHECKPOINT", "pg_rewind to"},
 		"with compressed pages":   {"on", "SELECT FROM items FOR UPDATE", "CHECKPOINT", "its template was then changed"},
 		"the template is dropped": {"off", "", "DROP DATABASE shop", "its template was then changed"},
 	} {
@@ -204,5 +205,39 @@ func TestDropThatIsNotReplayedDoesNotHideACopy(t *testing.T) {
 	must(t, n.Stop(pgcluster.Immediate))
 	if err := u.newRejoin(n, leader).CheckCrashRecovery(soon(t)); !errors.Is(err, ErrWouldDamage) {
 		t.Errorf("got %v", err)
+	}
+}
+
+// From PostgreSQL 16 on, pg_rewind accepts a leader that has had no checkpoint since its promotion.
+func TestRewindDoesNotRepeatACopyThatBothServersMade(t *testing.T) {
+	t.Parallel()
+	u, old, leader, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
+	query(t, old, fileCopy)
+	queryIn(t, u, old, "shop", "INSERT INTO items VALUES (2)")
+	query(t, old, "CHECKPOINT")
+	query(t, old, "CREATE TABLE dirty AS SELECT generate_series(1, 200000)") // so that the first checkpoint is slow
+	u.insert(old, "after the copy")
+	u.awaitRows(leader, old)
+	query(t, leader, "SELECT pg_promote()")
+	u.insert(old, "lost")
+	u.rejoin(u.newRejoin(old, leader), old, leader, "pg_rewind to")
+	if got := queryIn(t, u, old, "snapshot", "SELECT count(*) FROM items"); got != "1" {
+		t.Errorf("the copy has %s rows", got)
+	}
+}
+
+func TestRejoinUndoesChangesBetweenTwoLostMoves(t *testing.T) {
+	t.Parallel()
+	u, old, leader, _ := newShop(t, map[string]string{"allow_in_place_tablespaces": "on", "autovacuum": "off"})
+	query(t, old, "CREATE TABLESPACE space LOCATION ''")
+	u.insert(old, "after the tablespace")
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	query(t, old, "ALTER DATABASE shop SET TABLESPACE space")
+	queryIn(t, u, old, "shop", "UPDATE items SET n = 2")
+	query(t, old, "ALTER DATABASE shop SET TABLESPACE pg_default")
+	u.rejoin(u.newRejoin(old, leader), old, leader, "in the server's diverged WAL")
+	if got := queryIn(t, u, old, "shop", "TABLE items"); got != "1" {
+		t.Errorf("got %s", got)
 	}
 }

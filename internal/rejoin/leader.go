@@ -147,13 +147,13 @@ func (s *leaderConn) readHistory(ctx context.Context, _ *localServer) (err error
 	return err
 }
 
-// ensureTimelineCheckpoint makes the leader's control file show its current timeline. Before
-// PostgreSQL 16, pg_rewind reads the timeline from there. It is updated by the first checkpoint after
-// a promotion, which is spread over minutes.
-func (s *leaderConn) ensureTimelineCheckpoint(ctx context.Context, major int) error {
+// ensureTimelineCheckpoint hastens the leader's first checkpoint after its promotion, which is spread over minutes.
+// Before PostgreSQL 16, pg_rewind reads the timeline from it. In later versions, replay would begin at the leader's
+// last restartpoint, and could repeat the copy of a database that both servers have made.
+func (s *leaderConn) ensureTimelineCheckpoint(ctx context.Context) error {
 	const timelineIsCurrent = "SELECT timeline_id = $1 FROM pg_control_checkpoint()"
 	var yes bool
-	if err := s.conn.QueryRow(ctx, timelineIsCurrent, s.history.current()).Scan(&yes); err != nil || yes || major >= 16 {
+	if err := s.conn.QueryRow(ctx, timelineIsCurrent, s.history.current()).Scan(&yes); err != nil || yes {
 		return err
 	}
 	if err := pgops.Checkpoint(ctx, s.conn, func() (*pgx.Conn, error) { return connect(ctx, s.info, "true") }); err != nil {

@@ -87,6 +87,9 @@ func (j *job) rewind(ctx context.Context) error {
 		how = "pg_rewind to " + d.branch.String()
 		replay := j.newReplayCheck(d.branch)
 		if err = j.prepareRewind(ctx, &d, method, replay); err == nil {
+			err = j.checkDivergedWAL(ctx, d)
+		}
+		if err == nil {
 			err = j.runPgRewind(ctx, d, replay)
 		}
 	}
@@ -133,7 +136,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if err := j.checkLeadersWAL(ctx, replay); err != nil {
 		return err
 	}
-	if err := j.leader.ensureTimelineCheckpoint(ctx, j.major); err != nil {
+	if err := j.leader.ensureTimelineCheckpoint(ctx); err != nil {
 		return err
 	}
 	if err := j.checkStillStopped(); err != nil {

@@ -107,9 +107,18 @@ func (r walRecord) databaseCopy() (to, from uint32, ok bool) {
 	return binary.NativeEndian.Uint32(data), binary.NativeEndian.Uint32(data[8:]), true
 }
 
+// hasImage is BKPBLOCK_HAS_IMAGE.
+const hasImage = 0x10
+
+// isHintImage reports whether the record is a page image for new hint bits. The image shows that full_page_writes
+// is on, so the page's new LSN cannot make replay skip a change to a copy of the page.
+func (r walRecord) isHintImage() bool {
+	return r.resourceManager == 0 && r.kind == 0xA0 && r.prefix[1]&hasImage != 0
+}
+
 // changedDatabase returns the OID of the database that the record creates or drops, or whose page it changes first, or else 0.
 func (r walRecord) changedDatabase(major int) uint32 {
-	const maxBlockID, hasImage, hasHole = 32, 0x10, 0x01
+	const maxBlockID, hasHole = 32, 0x01
 	switch {
 	case r.createsOrDropsDatabase():
 		return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset():])
