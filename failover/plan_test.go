@@ -248,6 +248,20 @@ func TestSwitchoverPlan(t *testing.T) {
 	}
 }
 
+// With the defaults, a client that waits for longer than Drain gets an error.
+func TestAbortedSwitchoverEndsWithinDrain(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.servers[2].slow = true
+	w.write(5000)
+	w.advance(time.Millisecond)
+	w.wish = &Wish{To: "n3:5432"}
+	begun := w.now
+	w.runUntilStable()
+	if held := w.now.Since(begun); w.decree.Leader != "n1:5432" || held < w.settings.Drain/2 || held >= w.settings.Drain {
+		t.Errorf("the leader is %q after %v", w.decree.Leader, held)
+	}
+}
+
 // Under random faults and coordinator changes, no wrong node is promoted, and there is a leader
 // once the faults end.
 func TestPlanHolds(t *testing.T) {
