@@ -394,8 +394,7 @@ func TestCloneDelayedFollowerWithGroupAccess(t *testing.T) {
 	defer func() { must(t, h.stop(soon(t))) }()
 	must(t, r.Follow(soon(t), ""))
 	u.insert(leader, "delayed")
-	end := query(t, leader, "SELECT pg_current_wal_flush_lsn()")
-	eventually(t, "the commit has arrived", func() bool { return tryQuery(n, "SELECT (pg_last_wal_receive_lsn() >= '"+end+"')::int") == "1" })
+	u.awaitReceipt(n, leader)
 	// With a commit in its own WAL, the server does not even connect to the leader before the delay has passed.
 	r.Timeout = 20 * time.Second
 	must(t, r.Follow(soon(t), ""))

@@ -22,6 +22,7 @@ type divergence struct {
 	// filesChanged is the end of the last record whose replay may have changed files without a trace in the control file.
 	filesChanged lsn.LSN
 	orphans      []string // see orphans.go
+	nextOID      uint32   // the first OID that is not reserved at the branch point, or 0 if the server has no WAL there
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
@@ -92,9 +93,10 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		return d, cannotRewind(errSkippedOwnWAL)
 	}
 	if d.last.end >= d.branch {
-		if d.orphans, err = j.findOrphanedFiles(ctx, wal, d.control, d.branch); err != nil {
+		if d.nextOID, err = j.findNextOID(ctx, wal, d.control, d.branch); err != nil {
 			return d, err
 		}
+		d.orphans = j.listOrphanedFiles(d.nextOID)
 	}
 	shared := d.last
 	if d.last.end > d.branch {

@@ -20,8 +20,8 @@ import (
 // orphanRange is how many OIDs after the last reserved one are searched: eight reservations.
 const orphanRange = 8 * 8192
 
-// findOrphanedFiles returns the relations' files with a number that the server's WAL before the branch point has not reserved.
-func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c controlData, branch lsn.LSN) (orphans []string, err error) {
+// findNextOID returns the first OID that the server's WAL before the branch point has not reserved.
+func (h *localServer) findNextOID(ctx context.Context, wal *walReader, c controlData, branch lsn.LSN) (uint32, error) {
 	next, from, checkpoint := c.nextOID, c.redo, c.checkpoint // a checkpoint takes its value at the redo point
 	if checkpoint >= branch {
 		if shared, err := wal.findCheckpointBefore(ctx, branch); err == nil {
@@ -31,13 +31,20 @@ func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c c
 	if _, err := wal.readRecord(from); err != nil { // after a rewind, that WAL may be only in the archive
 		from = checkpoint
 	}
-	_, err = wal.readToEnd(ctx, from, func(r walRecord) {
+	_, err := wal.readToEnd(ctx, from, func(r walRecord) {
 		if oid, ok := r.nextOID(h.major); ok && r.end <= branch {
 			next = oid
 		}
 	})
-	if err != nil {
-		return nil, err
+	return next, err
+}
+
+// listOrphanedFiles returns the files with an unreserved number, or in a database with such an OID. The files of a
+// copied database keep their numbers, and no record may mention their blocks.
+func (h *localServer) listOrphanedFiles(next uint32) (orphans []string) {
+	isUnreserved := func(name string) bool {
+		number, err := strconv.ParseUint(name, 10, 32)
+		return err == nil && uint32(number)-next < orphanRange
 	}
 	tablespaces := "pg_tblspc/*/PG_" + strconv.Itoa(h.major) + "_*/*/*" // a cluster of another version may share the directory
 	for _, pattern := range []string{"global/*", "base/*/*", tablespaces} {
@@ -45,12 +52,12 @@ func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c c
 		for _, file := range files {
 			name, _, _ := strings.Cut(path.Base(file), ".") // a segment number
 			name, _, _ = strings.Cut(name, "_")             // a fork
-			if number, err := strconv.ParseUint(name, 10, 32); err == nil && uint32(number)-next < orphanRange {
+			if isUnreserved(name) || isUnreserved(path.Base(path.Dir(file))) {
 				orphans = append(orphans, h.path(file))
 			}
 		}
 	}
-	return orphans, nil
+	return orphans
 }
 
 // hiddenFiles are files to whose names hiddenSuffix was added.

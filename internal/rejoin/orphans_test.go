@@ -69,6 +69,42 @@ func TestRewindReplacesAFileWhoseNumberTheLeaderHasReused(t *testing.T) {
 	}
 }
 
+// The copy's files have old numbers, and no record mentions their blocks. A follower that has only received the
+// command makes the copy in the rejoin's crash recovery.
+func TestRewindReplacesALostCopyWhoseOIDTheLeaderHasReused(t *testing.T) {
+	t.Parallel()
+	for _, isFollower := range []bool{false, true} {
+		u := newUnattended(t, 2, map[string]string{"autovacuum": "off"})
+		old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+		fileCopy := "CREATE DATABASE snapshot TEMPLATE shop"
+		if mustValue(readMajorVersion(n.DataDir())) >= 15 {
+			fileCopy += " STRATEGY FILE_COPY"
+		}
+		query(t, old, "CREATE DATABASE shop")
+		queryIn(t, u, old, "shop", "CREATE TABLE items AS SELECT 1 AS n")
+		must(t, errors.Join(old.Stop(pgcluster.Fast), old.Start(soon(t)))) // gives up the reserved OIDs
+		u.insert(old, "after the restart")
+		u.awaitRows(leader, old)
+		u.awaitRows(n, old)
+		must(t, n.PauseReplay(soon(t)))
+		u.promote(leader)
+		query(t, old, fileCopy)
+		u.awaitReceipt(n, old)
+		file := queryIn(t, u, old, "snapshot", "SELECT pg_relation_filepath('items')")
+		must(t, old.Kill())
+		query(t, leader, "CREATE DATABASE other TEMPLATE template0")
+		empty := make([]byte, 8192) // concurrent inserts leave empty blocks
+		must(t, leader.WriteFile(file, empty))
+		if !isFollower {
+			n = old
+		}
+		u.rejoin(u.newRejoin(n, leader), n, leader, `how="pg_rewind`)
+		if !bytes.Equal(mustValue(os.ReadFile(filepath.Join(n.DataDir(), file))), empty) {
+			t.Errorf("%s has kept the block of the lost copy", n.Name())
+		}
+	}
+}
+
 // checkRewindReplaces gives the former leader a block in the file. It must survive a failed rewind, but not a successful one.
 func (u *unattended) checkRewindReplaces(t *testing.T, file string, old, leader *pgcluster.Node) {
 	t.Helper()
@@ -131,7 +167,7 @@ func TestFileCreatedDuringACheckpointIsNoOrphan(t *testing.T) {
 	}
 	for redo, want := range map[lsn.LSN]int{before.redo: 1, control.redo: 2} {
 		control.redo = redo
-		if got := mustValue(h.findOrphanedFiles(soon(t), wal, control, noEnd)); len(got) != want {
+		if got := h.listOrphanedFiles(mustValue(h.findNextOID(soon(t), wal, control, noEnd))); len(got) != want {
 			t.Errorf("from %v: %v, want %d files", redo, got, want)
 		}
 	}

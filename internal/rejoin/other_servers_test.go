@@ -64,3 +64,29 @@ func TestAbsoluteLinkIsResolvedInTheOtherServersRoot(t *testing.T) {
 		t.Error("the link leads out of that root")
 	}
 }
+
+// Only the rejoin's crash recovery removes the follower's link, after which pg_rewind would link it to the leader's directory.
+func TestLostDropOfATablespaceLeavesTheLeadersDirectoryAlone(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"allow_in_place_tablespaces": "on"})
+	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, old, "CREATE TABLESPACE space LOCATION ''")
+	link := "/pg_tblspc/" + query(t, old, "SELECT oid::text FROM pg_tablespace WHERE spcname = 'space'")
+	u.insert(old, "after the tablespace")
+	for _, s := range []*pgcluster.Node{leader, n} {
+		u.awaitRows(s, old)
+		must(t, errors.Join(os.Rename(s.DataDir()+link, s.DataDir()+"-space"), os.Symlink(s.DataDir()+"-space", s.DataDir()+link)))
+	}
+	query(t, old, "CHECKPOINT")
+	u.insert(old, "after the checkpoint")
+	u.awaitRows(leader, old)
+	u.awaitRows(n, old)
+	query(t, n, "CHECKPOINT") // or else recovery would repeat the creation
+	must(t, n.PauseReplay(soon(t)))
+	u.promote(leader)
+	query(t, old, "DROP TABLESPACE space")
+	u.awaitReceipt(n, old)
+	if err := u.newRejoin(n, leader).Run(soon(t)); err == nil || !strings.Contains(err.Error(), "in use by the leader") {
+		t.Errorf("got %v", err)
+	}
+}

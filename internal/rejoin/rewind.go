@@ -110,7 +110,7 @@ func (j *job) rewind(ctx context.Context) error {
 }
 
 // prepareRewind keeps the diverged WAL, and brings both servers into the state that pg_rewind needs.
-// It updates d.orphans if it has to restore WAL.
+// It updates d.orphans if it has to replay or restore WAL.
 func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMethod, replay *replayCheck) error {
 	if d.control.minRecovery > d.last.end {
 		return cannotRewind(errors.New("the server needs WAL from an earlier leader to become consistent"))
@@ -126,8 +126,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if j.leader.checksums && !d.control.hasChecksums() { // pg_rewind copies the leader's control file
 		return cannotRewind(errors.New("only the leader has data checksums, so this server's pages would count as corrupt"))
 	}
-	spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
-	if err := cmp.Or(err, j.checkLinkedDirsAreOwn(), j.checkNewTablespacesAreFree(spaces), checkLeaderHasTablespaces(spaces)); err != nil {
+	if err := j.checkTablespacesAllowRewind(ctx); err != nil {
 		return err
 	}
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
@@ -145,6 +144,13 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if method == recoverAndRewind {
 		if err := j.recoverFromCrash(ctx, d.control); err != nil {
 			return err
+		}
+		// The recovery may have dropped a tablespace that the leader has, or copied a database that it lacks.
+		if err := j.checkTablespacesAllowRewind(ctx); err != nil {
+			return err
+		}
+		if d.nextOID != 0 {
+			d.orphans = j.listOrphanedFiles(d.nextOID)
 		}
 	}
 	if !useArchive {
@@ -167,6 +173,17 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 		return err
 	}
 	return j.keepDivergedWAL(ctx, *d)
+}
+
+// checkTablespacesAllowRewind creates the tablespace directories that the server lacks, and fails if pg_rewind would harm other data.
+func (j *job) checkTablespacesAllowRewind(ctx context.Context) error {
+	if copyReason, err := j.prepareNewTablespaces(ctx); err != nil {
+		return err
+	} else if copyReason != nil {
+		return cannotRewind(copyReason)
+	}
+	spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
+	return cmp.Or(err, j.checkLinkedDirsAreOwn(), j.checkNewTablespacesAreFree(spaces), checkLeaderHasTablespaces(spaces))
 }
 
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before

@@ -20,8 +20,7 @@ func TestCheckStart(t *testing.T) {
 	u.awaitRows(next, old)
 	u.promote(next)
 	u.insert(old, "alone")
-	end := query(t, old, "SELECT pg_current_wal_flush_lsn()")
-	eventually(t, "the follower has received the commit", func() bool { return tryQuery(n, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
+	u.awaitReceipt(n, old)
 	must(t, n.Stop(pgcluster.Fast))
 	branch := mustValue(lsn.Parse(strings.Fields(query(t, next, "SELECT pg_read_file('pg_wal/00000002.history')"))[1]))
 

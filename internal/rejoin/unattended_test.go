@@ -489,3 +489,10 @@ func TestRejoinRemovesTheInitForkOfALostTable(t *testing.T) {
 		t.Error("the fork is still there")
 	}
 }
+
+// awaitReceipt waits until n has received the WAL that the leader has flushed.
+func (u *unattended) awaitReceipt(n, leader *pgcluster.Node) {
+	u.t.Helper()
+	end := query(u.t, leader, "SELECT pg_current_wal_flush_lsn()::text")
+	eventually(u.t, n.Name()+" has received "+end, func() bool { return tryQuery(n, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
+}
