@@ -513,7 +513,8 @@ failover:
     #window: 5m
     #delay: 30s
   # How long a switchover may hold writes. After four fifths of it, the switchover is canceled
-  # and the leader resumes. Keep it at most leader_wait, or waiting clients fail.
+  # and the leader resumes. Keep it between 2.5 times cluster.lease and leader_wait, or waiting
+  # clients can fail.
   # It is also the longest time that a failover waits for a preferred follower to catch up.
   #drain: 10s
   # The role that performs failovers; "" means monitor.user with its password.

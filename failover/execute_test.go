@@ -200,8 +200,11 @@ func TestSwitchoverToAStuckFollowerHoldsNoWrite(t *testing.T) {
 	must(t, w.nodes[1].PauseReplay(soon(t)))
 	w.exec(0, "CREATE TABLE unreplayed ()")
 	epoch := w.decider.State().Decree.Epoch
-	if err := w.Switchover(soon(t), w.nodes[1].Addr()); err == nil || !strings.Contains(err.Error(), "has replayed only") {
-		t.Errorf("the switchover: %v", err)
+	for _, sql := range []string{"SELECT 1", "SELECT pg_switch_wal()"} { // a page boundary may be inside a record
+		w.exec(0, sql)
+		if err := w.Switchover(soon(t), w.nodes[1].Addr()); err == nil || !strings.Contains(err.Error(), "has replayed only") {
+			t.Errorf("the switchover after %s: %v", sql, err)
+		}
 	}
 	if now := w.decider.State().Decree.Epoch; now != epoch {
 		t.Errorf("the epoch has changed from %d to %d", epoch, now)

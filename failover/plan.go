@@ -104,7 +104,7 @@ type Change struct {
 	Trigger  Trigger `json:"trigger"`
 	Phase    Phase   `json:"phase"`
 	Why      string  `json:"why"`
-	Began    int64   `json:"began"` // Unix milliseconds; informational only
+	Began    int64   `json:"began"` // Unix milliseconds
 	Old      string  `json:"old,omitempty"`
 	Timeline uint32  `json:"timeline"`       // the former leader's timeline
 	Want     string  `json:"want,omitempty"` // the requested switchover target; "" for the best follower

@@ -248,17 +248,37 @@ func TestSwitchoverPlan(t *testing.T) {
 	}
 }
 
-// With the defaults, a client that waits for longer than Drain gets an error.
+// With the defaults, a client that waits for longer than Drain gets an error. An open transaction delays the fence.
 func TestAbortedSwitchoverEndsWithinDrain(t *testing.T) {
-	w := newWorld(t, 3, 3)
-	w.servers[2].slow = true
-	w.write(5000)
-	w.advance(time.Millisecond)
-	w.wish = &Wish{To: "n3:5432"}
-	begun := w.now
-	w.runUntilStable()
-	if held := w.now.Since(begun); w.decree.Leader != "n1:5432" || held < w.settings.Drain/2 || held >= w.settings.Drain {
-		t.Errorf("the leader is %q after %v", w.decree.Leader, held)
+	for fence, want := range map[time.Duration]time.Duration{0: 8 * time.Second, 4 * time.Second: 8 * time.Second, time.Minute: 64 * time.Second} {
+		w := newWorld(t, 3, 3)
+		w.servers[2].slow = true
+		w.write(5000)
+		w.advance(time.Millisecond)
+		w.mayWrite = make([]bool, w.voters)
+		w.wish = &Wish{To: "n3:5432"}
+		for w.decree.Change == nil {
+			w.step()
+		}
+		begun := w.now
+		w.mayWrite[0] = true
+		w.advance(fence)
+		w.runUntilStable()
+		if held := w.now.Since(begun); w.decree.Leader != "n1:5432" || held < want || held > want+time.Second {
+			t.Errorf("with a fence after %v, the leader is %q after %v", fence, w.decree.Leader, held)
+		}
+	}
+}
+
+func TestSwitchoverPassesOverADelayedStandby(t *testing.T) {
+	for delayed, want := range map[int]string{1: "n3:5432", 2: "n2:5432"} {
+		w := newWorld(t, 3, 3)
+		w.advance(time.Millisecond)
+		in := w.buildInput()
+		in.Nodes[delayed].Delayed, in.Decree.Change = true, in.newLeaderChange(Switchover, "")
+		if got := in.switchoverTarget().Address; got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
 	}
 }
 

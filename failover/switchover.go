@@ -69,8 +69,15 @@ const maxSwitchoverLag = 16 << 20
 // the leader, because by default waiting clients fail when Drain has passed.
 func (in *Input) switchoverReplayLimit() time.Duration { return in.Drain * 4 / 5 }
 
+// hasSwitchoverTimedOut reports whether clients have waited for switchoverReplayLimit. The wait for running transactions
+// counts for at most half of that, so that a long write lease, or another proxy's clock, leaves time for the target.
+func (in *Input) hasSwitchoverTimedOut() bool {
+	limit, sinceFence := in.switchoverReplayLimit(), in.Now.Since(in.Since)
+	return sinceFence > limit || sinceFence > limit/2 && time.Duration(in.Wall-in.Decree.Change.Began)*time.Millisecond > limit
+}
+
 // switchoverTarget returns the requested follower or, if none was requested, the best one by
-// comparePreference and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
+// comparePreference, apply delay and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
 // is set, is a synchronous standby.
 func (in *Input) switchoverTarget() *Node {
 	want := in.Decree.Change.Want
@@ -83,7 +90,7 @@ func (in *Input) switchoverTarget() *Node {
 		if in.Sync && !containsFold(in.Decree.Change.Sync.Now, n.Name) {
 			continue
 		}
-		if target == nil || cmp.Or(in.comparePreference(n, target), cmp.Compare(target.Replayed, n.Replayed)) < 0 {
+		if target == nil || cmp.Or(in.comparePreference(n, target), trueFirst(!n.Delayed, !target.Delayed), cmp.Compare(target.Replayed, n.Replayed)) < 0 {
 			target = n
 		}
 	}
@@ -111,7 +118,7 @@ func (in *Input) planSwitchover() Step {
 		return Step{Phase: Fence, Node: c.Old, Why: "waiting for a health check of the former leader"}
 	}
 	target := in.switchoverTarget()
-	if target == nil || in.Now.Since(in.Since) > in.switchoverReplayLimit() {
+	if target == nil || in.hasSwitchoverTimedOut() {
 		return in.restoreOldLeader("the switchover was aborted: " + in.describeReplayProgress(target))
 	}
 	if why := old.Refused[RunFenceHook]; why != "" && in.RequireFence && !old.Fenced {

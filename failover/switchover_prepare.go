@@ -56,7 +56,7 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 				return err
 			}
 		}
-		if err := r.awaitTargetReplay(ctx, target.Address, leader.Received, in.switchoverReplayLimit()); err != nil {
+		if err := r.awaitTargetReplay(ctx, target.Address, r.findRecordEnd(ctx, leader), in.switchoverReplayLimit()); err != nil {
 			return err
 		}
 	}
@@ -83,11 +83,27 @@ func (r *Runner) awaitRestartedLeader(ctx context.Context, askedAt topology.Inst
 	return in, nil
 }
 
+// findRecordEnd returns a recent LSN that a follower can replay up to, or 0 if none is known.
+func (r *Runner) findRecordEnd(ctx context.Context, leader *Node) (end lsn.LSN) {
+	if isRecordEnd(leader.Received) {
+		return leader.Received // a commit would hold up a delayed standby that is current
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
+	defer cancel()
+	if err := r.withConn(ctx, leader.Address, func(conn *pgx.Conn) (err error) {
+		end, err = pgops.ForceFlush(ctx, conn)
+		return err
+	}); err != nil {
+		return 0
+	}
+	return end
+}
+
 // awaitTargetReplay fails if the target does not replay the leader's flushed WAL within the limit. Clients would
 // otherwise wait that long for a switchover that is then aborted. The plan judges the target in any other case.
 func (r *Runner) awaitTargetReplay(ctx context.Context, target string, flushed lsn.LSN, limit time.Duration) error {
 	p := r.probeFor(target)
-	for begun := time.Now(); p != nil && isRecordEnd(flushed) && ctx.Err() == nil; time.Sleep(fastInterval) {
+	for begun := time.Now(); p != nil && ctx.Err() == nil; time.Sleep(fastInterval) {
 		n := p.snapshot()
 		if !n.isReachable() || !n.Follower || n.Replayed >= flushed {
 			break
