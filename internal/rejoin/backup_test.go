@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -202,4 +203,19 @@ func mustValue[T any](value T, err error) T {
 		panic(err)
 	}
 	return value
+}
+
+func TestSpaceCheckCountsADatabaseWithoutPublicAccess(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	query(t, leader, "REVOKE CONNECT ON DATABASE template0 FROM PUBLIC")
+	must(t, u.newRejoin(n, leader).withJob(soon(t), func(j *job, ctx context.Context) error {
+		without := mustValue(j.leader.sumDatabaseSizes(ctx))
+		query(t, leader, "GRANT pg_monitor TO rewind")
+		if with := mustValue(j.leader.sumDatabaseSizes(ctx)); with < without+5<<20 {
+			t.Errorf("%d bytes with pg_monitor, and %d without", with, without)
+		}
+		return nil
+	}))
 }

@@ -160,10 +160,8 @@ func (j *job) checkReplayAfterCrash(ctx context.Context, d divergence) error {
 	}
 	c := j.newReplayCheck(d.control.redo)
 	c.until = d.control.minRecovery
-	if i := len(d.history) - 1; d.history[i].id == j.LedTimeline { // a recovery with standby.signal moves that point past the leader's own WAL
-		if c.until = 0; i > 0 {
-			c.until = d.history[i-1].end
-		}
+	if d.history.current() == j.LedTimeline { // a recovery with standby.signal moves that point past the leader's own WAL
+		c.until = j.findEndOfForeignWAL(d)
 	}
 	err := c.readLocalWAL(ctx, j, d.history)
 	if errors.Is(err, errNoRecord) { // it may be in the archive

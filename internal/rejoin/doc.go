@@ -44,6 +44,7 @@
 //	leftovers.go    a former leader's logical slots
 //	rewind.go       pg_rewind
 //	orphans.go      files that a crash has left without WAL
+//	hints.go        hint bits that a rewind would keep
 //	skipped_wal.go  a former leader that follows without having replayed its own WAL
 //	database_copy.go  WAL that would damage a rewound server or a base backup
 //	truncate.go     removing WAL that was not replayed

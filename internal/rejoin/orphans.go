@@ -3,6 +3,7 @@ package rejoin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path"
@@ -39,20 +40,33 @@ func (h *localServer) findNextOID(ctx context.Context, wal *walReader, c control
 	return next, err
 }
 
+// isUnreserved reports whether name is an OID at or soon after next, which is 0 if the server has no WAL at the branch point.
+func isUnreserved(name string, next uint32) bool {
+	number, err := strconv.ParseUint(name, 10, 32)
+	return err == nil && next != 0 && uint32(number)-next < orphanRange
+}
+
+// checkOrphanedTablespaces asks for a base backup if the leader has reused a lost tablespace's OID at another path.
+// Replay would link the server to that path, which prepareNewTablespaces has neither created nor checked.
+func checkOrphanedTablespaces(spaces []tablespace, next uint32) error {
+	for _, t := range spaces {
+		if t.localDir != t.location && isUnreserved(path.Base(t.link), next) {
+			return cannotRewind(fmt.Errorf("the leader's tablespace %s has the OID of the lost one in %s", t.location, t.localDir))
+		}
+	}
+	return nil
+}
+
 // listOrphanedFiles returns the files with an unreserved number, or in a database with such an OID. The files of a
 // copied database keep their numbers, and no record may mention their blocks.
 func (h *localServer) listOrphanedFiles(next uint32) (orphans []string) {
-	isUnreserved := func(name string) bool {
-		number, err := strconv.ParseUint(name, 10, 32)
-		return err == nil && uint32(number)-next < orphanRange
-	}
 	tablespaces := "pg_tblspc/*/PG_" + strconv.Itoa(h.major) + "_*/*/*" // a cluster of another version may share the directory
 	for _, pattern := range []string{"global/*", "base/*/*", tablespaces} {
 		files, _ := fs.Glob(os.DirFS(h.data), pattern) // the pattern is valid
 		for _, file := range files {
 			name, _, _ := strings.Cut(path.Base(file), ".") // a segment number
 			name, _, _ = strings.Cut(name, "_")             // a fork
-			if isUnreserved(name) || isUnreserved(path.Base(path.Dir(file))) {
+			if isUnreserved(name, next) || isUnreserved(path.Base(path.Dir(file)), next) {
 				orphans = append(orphans, h.path(file))
 			}
 		}

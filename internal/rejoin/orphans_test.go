@@ -172,3 +172,12 @@ func TestFileCreatedDuringACheckpointIsNoOrphan(t *testing.T) {
 		}
 	}
 }
+
+func TestLostTablespaceWithTheLeadersOID(t *testing.T) {
+	spaces := []tablespace{{location: "/new", localDir: "/lost", link: "pg_tblspc/16400"}, {location: "/same", localDir: "/same", link: "pg_tblspc/16401"}}
+	for next, want := range map[uint32]bool{16400: true, 16401: false, 0: false} {
+		if err := checkOrphanedTablespaces(spaces, next); needsBackup(err) != want {
+			t.Errorf("with the next OID %d: %v", next, err)
+		}
+	}
+}

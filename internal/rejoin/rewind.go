@@ -126,7 +126,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if j.leader.checksums && !d.control.hasChecksums() { // pg_rewind copies the leader's control file
 		return cannotRewind(errors.New("only the leader has data checksums, so this server's pages would count as corrupt"))
 	}
-	if err := j.checkTablespacesAllowRewind(ctx); err != nil {
+	if err := cmp.Or(j.checkTablespacesAllowRewind(ctx, d.nextOID), j.checkDivergedHints(ctx, *d)); err != nil {
 		return err
 	}
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
@@ -146,12 +146,10 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 			return err
 		}
 		// The recovery may have dropped a tablespace that the leader has, or copied a database that it lacks.
-		if err := j.checkTablespacesAllowRewind(ctx); err != nil {
+		if err := j.checkTablespacesAllowRewind(ctx, d.nextOID); err != nil {
 			return err
 		}
-		if d.nextOID != 0 {
-			d.orphans = j.listOrphanedFiles(d.nextOID)
-		}
+		d.orphans = j.listOrphanedFiles(d.nextOID)
 	}
 	if !useArchive {
 		return nil
@@ -176,14 +174,14 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 }
 
 // checkTablespacesAllowRewind creates the tablespace directories that the server lacks, and fails if pg_rewind would harm other data.
-func (j *job) checkTablespacesAllowRewind(ctx context.Context) error {
+func (j *job) checkTablespacesAllowRewind(ctx context.Context, nextOID uint32) error {
 	if copyReason, err := j.prepareNewTablespaces(ctx); err != nil {
 		return err
 	} else if copyReason != nil {
 		return cannotRewind(copyReason)
 	}
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
-	return cmp.Or(err, j.checkLinkedDirsAreOwn(), j.checkNewTablespacesAreFree(spaces), checkLeaderHasTablespaces(spaces))
+	return cmp.Or(err, j.checkLinkedDirsAreOwn(), j.checkNewTablespacesAreFree(spaces), checkLeaderHasTablespaces(spaces), checkOrphanedTablespaces(spaces, nextOID))
 }
 
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before

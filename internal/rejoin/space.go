@@ -12,8 +12,7 @@ import (
 // checkDiskSpace fails if a base backup does not fit into dir and the tablespaces' directories, even
 // after the given paths have been deleted.
 func (j *job) checkDiskSpace(ctx context.Context, dir string, tablespaces []tablespace, deleted []string) error {
-	var size uint64
-	err := j.leader.conn.QueryRow(ctx, "SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')").Scan(&size)
+	size, err := j.leader.sumDatabaseSizes(ctx)
 	if err != nil {
 		return err
 	}
@@ -68,4 +67,11 @@ func findDeviceOfPath(path string) (uint64, string) {
 		}
 		path = filepath.Dir(path)
 	}
+}
+
+// sumDatabaseSizes returns the size of the databases that the role may measure.
+func (s *leaderConn) sumDatabaseSizes(ctx context.Context) (size uint64, err error) {
+	err = s.conn.QueryRow(ctx, `SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database
+ WHERE has_database_privilege(oid, 'CONNECT') OR pg_has_role('pg_read_all_stats', 'USAGE')`).Scan(&size)
+	return size, err
 }

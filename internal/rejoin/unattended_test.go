@@ -467,7 +467,7 @@ func TestRejoinRestoresAPreparedTransaction(t *testing.T) {
 		query(t, old, finish+" PREPARED 'p'")
 		eventually(t, "the follower has finished the transaction", func() bool { return query(t, n, countFiles) == "0" })
 		must(t, errors.Join(n.Kill(), old.Kill()))
-		u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
+		u.rejoin(u.newRejoin(n, leader), n, leader, "copied a base backup") // see hints.go
 		if got := query(t, n, countFiles); got != "1" {
 			t.Errorf("after %s PREPARED, the follower has %s prepared transactions", finish, got)
 		}

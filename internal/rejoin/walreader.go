@@ -60,13 +60,34 @@ func (r walRecord) nextOID(major int) (oid uint32, ok bool) {
 	return 0, false
 }
 
-// checkpointOID returns the next OID as of a checkpoint's redo point (CheckPoint in pg_control.h).
-func (r walRecord) checkpointOID(major int) uint32 {
-	offset := 32
+// checkpointCounters returns a checkpoint's data from the next transaction ID on (CheckPoint in pg_control.h).
+func (r walRecord) checkpointCounters(major int) []byte {
+	offset := 24
 	if major >= 19 {
-		offset = 40
+		offset = 32
 	}
-	return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+offset:])
+	return r.prefix[r.mainDataOffset()+offset:]
+}
+
+// checkpointXID returns the next transaction ID as of a checkpoint's redo point, without its epoch.
+func (r walRecord) checkpointXID(major int) uint32 {
+	return uint32(binary.NativeEndian.Uint64(r.checkpointCounters(major)))
+}
+
+// checkpointOID returns the next OID as of a checkpoint's redo point.
+func (r walRecord) checkpointOID(major int) uint32 {
+	return binary.NativeEndian.Uint32(r.checkpointCounters(major)[8:])
+}
+
+// endsPreparedTransaction reports whether the record is a COMMIT PREPARED or a ROLLBACK PREPARED.
+func (r walRecord) endsPreparedTransaction() bool {
+	return r.resourceManager == 1 && (r.kind&0x70 == 0x30 || r.kind&0x70 == 0x40)
+}
+
+// mayEndTransactionBefore reports whether the record commits a transaction that is older than xid, or ends a prepared
+// one, whose ID is not in the header. Any other transaction that is aborted is aborted on a new leader too.
+func (r walRecord) mayEndTransactionBefore(xid uint32) bool {
+	return r.endsPreparedTransaction() || r.resourceManager == 1 && r.kind&0x70 == 0x00 && int32(r.xid-xid) < 0
 }
 
 // isCommit reports whether the record is a COMMIT, a PREPARE TRANSACTION or a COMMIT PREPARED.
@@ -79,8 +100,8 @@ func (r walRecord) isCommit() bool {
 // minimum recovery point first, as the write of a buffer does.
 func (r walRecord) changesFilesDirectly() bool {
 	switch r.resourceManager {
-	case 1: // COMMIT PREPARED and ROLLBACK PREPARED remove a file in pg_twophase
-		return r.kind&0x70 == 0x30 || r.kind&0x70 == 0x40
+	case 1: // it removes a file in pg_twophase
+		return r.endsPreparedTransaction()
 	case 2: // an init fork empties any later table with the same file number; the fork number follows three OIDs
 		return r.kind == 0x10 && binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+12:]) == 3
 	case 3, 18: // a truncation of pg_xact or pg_commit_ts
