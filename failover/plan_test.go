@@ -270,14 +270,16 @@ func TestAbortedSwitchoverEndsWithinDrain(t *testing.T) {
 	}
 }
 
-func TestSwitchoverPassesOverADelayedStandby(t *testing.T) {
-	for delayed, want := range map[int]string{1: "n3:5432", 2: "n2:5432"} {
-		w := newWorld(t, 3, 3)
-		w.advance(time.Millisecond)
-		in := w.buildInput()
-		in.Nodes[delayed].Delayed, in.Decree.Change = true, in.newLeaderChange(Switchover, "")
-		if got := in.switchoverTarget().Address; got != want {
-			t.Errorf("got %s, want %s", got, want)
+func TestSwitchoverPassesOverADelayedOrPausedStandby(t *testing.T) {
+	for held, want := range map[int]string{1: "n3:5432", 2: "n2:5432"} {
+		for _, paused := range []bool{false, true} {
+			w := newWorld(t, 3, 3)
+			w.advance(time.Millisecond)
+			in := w.buildInput()
+			in.Nodes[held].Delayed, in.Nodes[held].Held, in.Decree.Change = !paused, paused, in.newLeaderChange(Switchover, "")
+			if got := in.switchoverTarget().Address; got != want {
+				t.Errorf("paused: %v: got %s, want %s", paused, got, want)
+			}
 		}
 	}
 }

@@ -77,7 +77,7 @@ func (in *Input) hasSwitchoverTimedOut() bool {
 }
 
 // switchoverTarget returns the requested follower or, if none was requested, the best one by
-// comparePreference, apply delay and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
+// comparePreference, isReplayHeld and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
 // is set, is a synchronous standby.
 func (in *Input) switchoverTarget() *Node {
 	want := in.Decree.Change.Want
@@ -90,7 +90,7 @@ func (in *Input) switchoverTarget() *Node {
 		if in.Sync && !containsFold(in.Decree.Change.Sync.Now, n.Name) {
 			continue
 		}
-		if target == nil || cmp.Or(in.comparePreference(n, target), trueFirst(!n.Delayed, !target.Delayed), cmp.Compare(target.Replayed, n.Replayed)) < 0 {
+		if target == nil || cmp.Or(in.comparePreference(n, target), trueFirst(!n.isReplayHeld(), !target.isReplayHeld()), cmp.Compare(target.Replayed, n.Replayed)) < 0 {
 			target = n
 		}
 	}

@@ -120,6 +120,7 @@ func (r *Runner) awaitTargetReplay(ctx context.Context, target string, flushed l
 func (in *Input) restartGrace() time.Duration { return min(in.Timeout, 3*time.Second) }
 
 // mayLeaderBeReturning reports whether the leader is restarting, has just restarted, or has had no health check since askedAt.
+// An agent that has been silent since then counts too: it may have stopped, and would not get the order to shut down.
 func (in *Input) mayLeaderBeReturning(askedAt topology.Instant) bool {
 	n := in.nodeAt(in.Decree.Leader)
 	switch {
@@ -129,7 +130,7 @@ func (in *Input) mayLeaderBeReturning(askedAt topology.Instant) bool {
 		return in.Now.Since(max(n.Answered, n.Resumed)) < in.restartGrace()
 	}
 	back := max(n.Recovered, n.Restarts[0])
-	return n.Seen < askedAt || back != 0 && in.Now.Since(back) < in.restartGrace()
+	return n.Seen < askedAt || n.CanShutDown && n.agentHeardAt < askedAt || back != 0 && in.Now.Since(back) < in.restartGrace()
 }
 
 // maxReloadWait is how long a server has to reload before a switchover. PostgreSQL does not report that it refuses.

@@ -4,6 +4,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 func TestSwitchoverWaitsForARestartedLeader(t *testing.T) {
@@ -42,5 +45,23 @@ func TestSwitchoverWaitsForARestartedLeader(t *testing.T) {
 				t.Errorf("%s: after %v: %v", name, waited, err)
 			}
 		})
+	}
+}
+
+func TestSwitchoverWaitsForASilentAgent(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	record := agentRecord{heardAt: w.now, latest: agentproto.Request{CanShutDown: true}}
+	waits := func(askedAt topology.Instant) bool {
+		in := w.buildInput()
+		record.describeAgent(&in.Nodes[0], w.now, in.Timeout)
+		return in.mayLeaderBeReturning(askedAt)
+	}
+	w.advance(time.Second)
+	askedAt := w.now
+	if !waits(askedAt) || waits(record.heardAt) {
+		t.Error("the switchover must wait only if the agent's request is older than its own")
+	}
+	if w.advance(w.settings.Timeout); waits(askedAt) {
+		t.Error("the switchover waits for an agent that no longer counts")
 	}
 }
