@@ -1,17 +1,20 @@
 package rejoin
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 )
 
+const hasOtherOutcome = "may have another outcome"
+
 func TestRejoinKeepsNoHintOfALostOutcome(t *testing.T) {
 	t.Parallel()
 	const change = "BEGIN; DELETE FROM items; "
 	for name, c := range map[string]struct{ before, lost, how string }{
-		"an old transaction":     {change, "COMMIT", "older than their last common checkpoint"},
-		"a prepared transaction": {change + "PREPARE TRANSACTION 'p'", "COMMIT PREPARED 'p'", "older than their last common checkpoint"},
+		"an old transaction":     {change, "COMMIT", hasOtherOutcome},
+		"a prepared transaction": {change + "PREPARE TRANSACTION 'p'", "COMMIT PREPARED 'p'", hasOtherOutcome},
 		"a new transaction":      {"SELECT 1", change + "COMMIT", `how="pg_rewind`},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -41,5 +44,59 @@ func TestRejoinKeepsNoHintOfALostOutcome(t *testing.T) {
 			}
 			u.rejoin(u.newRejoin(old, leader), old, leader, `how="pg_rewind`) // a leader logs its hints
 		})
+	}
+}
+
+// The promoted server takes a transaction for aborted that the leader commits. Its first checkpoint writes that hint.
+func TestRejoinKeepsNoHintOfAMistakenPromotion(t *testing.T) {
+	t.Parallel()
+	for before, how := range map[string]string{"BEGIN; INSERT INTO items VALUES (1)": hasOtherOutcome, "INSERT INTO items VALUES (1); BEGIN": `how="pg_rewind`} {
+		u := newUnattended(t, 1, map[string]string{"autovacuum": "off"})
+		leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		query(t, leader, "CREATE TABLE items (n int)")
+		session := mustValue(pgx.Connect(soon(t), leader.URL("postgres")))
+		for statement := range strings.SplitSeq(before, ";") {
+			mustValue(session.Exec(soon(t), statement))
+		}
+		query(t, leader, "CHECKPOINT")
+		u.insert(leader, "after the checkpoint")
+		u.awaitRows(n, leader)
+		query(t, n, "SELECT pg_promote()")
+		query(t, n, "SELECT count(*) FROM items")
+		query(t, n, "CHECKPOINT")
+		mustValue(session.Exec(soon(t), "COMMIT"))
+		must(t, session.Close(soon(t)))
+		u.rejoin(u.newRejoin(n, leader), n, leader, how)
+		if got := query(t, n, "SELECT count(*) FROM items"); got != "1" {
+			t.Errorf("the follower has %s rows", got)
+		}
+	}
+}
+
+func TestRejoinKeepsNoHintOfALeaderBeforeItsFirstCheckpoint(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"max_prepared_transactions": "1", "autovacuum": "off", "checkpoint_timeout": "1h"})
+	first, old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, first, "CREATE TABLE dirty AS SELECT generate_series(1, 100000)") // so that the first checkpoint is slow
+	query(t, first, "CREATE TABLE items (n int)")
+	query(t, first, "BEGIN; INSERT INTO items VALUES (1); PREPARE TRANSACTION 'p'")
+	query(t, first, "CHECKPOINT")
+	u.insert(first, "after the checkpoint")
+	u.awaitRows(old, first)
+	u.awaitRows(leader, first)
+	must(t, first.Kill())
+	query(t, old, "SELECT pg_promote()")
+	query(t, leader, "ALTER SYSTEM SET primary_slot_name = ''")
+	must(t, leader.Set(soon(t), "primary_conninfo", old.URL("postgres")))
+	u.insert(old, "on the second timeline")
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	query(t, leader, "ROLLBACK PREPARED 'p'")
+	query(t, old, "COMMIT PREPARED 'p'")
+	query(t, old, "SELECT count(*) FROM items")
+	query(t, old, "CHECKPOINT")
+	u.rejoin(u.newRejoin(old, leader), old, leader, hasOtherOutcome)
+	if got := query(t, old, "SELECT count(*) FROM items"); got != "0" {
+		t.Errorf("the follower has %s rows", got)
 	}
 }

@@ -29,10 +29,7 @@ func (h *localServer) findNextOID(ctx context.Context, wal *walReader, c control
 			next, from, checkpoint = shared.checkpointOID(h.major), shared.redo(), shared.start
 		}
 	}
-	if _, err := wal.readRecord(from); err != nil { // after a rewind, that WAL may be only in the archive
-		from = checkpoint
-	}
-	_, err := wal.readToEnd(ctx, from, func(r walRecord) {
+	_, err := wal.readToEnd(ctx, wal.chooseStart(from, checkpoint), func(r walRecord) {
 		if oid, ok := r.nextOID(h.major); ok && r.end <= branch {
 			next = oid
 		}

@@ -170,7 +170,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if err := j.checkDivergedCommits(ctx, *d); err != nil {
 		return err
 	}
-	return j.keepDivergedWAL(ctx, *d)
+	return cmp.Or(j.keepDivergedWAL(ctx, *d), j.checkDivergedHints(ctx, *d))
 }
 
 // checkTablespacesAllowRewind creates the tablespace directories that the server lacks, and fails if pg_rewind would harm other data.

@@ -45,14 +45,15 @@ type walRecord struct {
 	prefix               [48]byte // the first bytes after the header
 }
 
-func (r walRecord) isCheckpoint() bool { return r.resourceManager == 0 && r.kind <= 0x10 }
-func (r walRecord) isSwitch() bool     { return r.resourceManager == 0 && r.kind == 0x40 }
+func (r walRecord) isCheckpoint() bool         { return r.resourceManager == 0 && r.kind <= 0x10 }
+func (r walRecord) isShutdownCheckpoint() bool { return r.resourceManager == 0 && r.kind == 0x00 }
+func (r walRecord) isSwitch() bool             { return r.resourceManager == 0 && r.kind == 0x40 }
 
 // nextOID returns the OID with which a server goes on that is promoted after this record, if the record
 // sets that: a reservation of OIDs, or a shutdown checkpoint, which gives up the rest of one.
 func (r walRecord) nextOID(major int) (oid uint32, ok bool) {
 	switch {
-	case r.resourceManager == 0 && r.kind == 0x00:
+	case r.isShutdownCheckpoint():
 		return r.checkpointOID(major), true
 	case r.resourceManager == 0 && r.kind == 0x30:
 		return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset():]), true
@@ -85,9 +86,15 @@ func (r walRecord) endsPreparedTransaction() bool {
 }
 
 // mayEndTransactionBefore reports whether the record commits a transaction that is older than xid, or ends a prepared
-// one, whose ID is not in the header. Any other transaction that is aborted is aborted on a new leader too.
+// one, whose ID is not in the header.
 func (r walRecord) mayEndTransactionBefore(xid uint32) bool {
 	return r.endsPreparedTransaction() || r.resourceManager == 1 && r.kind&0x70 == 0x00 && int32(r.xid-xid) < 0
+}
+
+// showsNoTransactionBefore reports whether the record lists the running and prepared transactions (xl_running_xacts),
+// and none of them is older than xid.
+func (r walRecord) showsNoTransactionBefore(xid uint32) bool {
+	return r.resourceManager == 8 && r.kind == 0x10 && int32(binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+16:])-xid) >= 0
 }
 
 // isCommit reports whether the record is a COMMIT, a PREPARE TRANSACTION or a COMMIT PREPARED.
@@ -316,4 +323,12 @@ func (w *walReader) findCheckpointBefore(ctx context.Context, at lsn.LSN) (walRe
 		}
 	}
 	return r, err
+}
+
+// chooseStart returns a checkpoint's redo point, or its own LSN if that WAL is missing. After a rewind, it may be only in the archive.
+func (w *walReader) chooseStart(redo, checkpoint lsn.LSN) lsn.LSN {
+	if _, err := w.readRecord(redo); err != nil {
+		return checkpoint
+	}
+	return redo
 }
