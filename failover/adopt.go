@@ -129,7 +129,13 @@ func (in *Input) adviseOnUnadoptedRival(rival *Node) string {
 	if in.hasConflictingHistory(rival) {
 		return without + "; " + takeClusterBackAdvice
 	}
-	return without + "; to make it the leader and lose what it lacks, run lsnproxy server adopt " + rival.Address + " --accept-data-loss"
+	adopt := "to make it the leader and lose what it lacks, run lsnproxy server adopt " + rival.Address + " --accept-data-loss"
+	if !slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		return n.Address != rival.Address && !(n.isReachable() && isOnTimelineOf(&n, rival))
+	}) {
+		return "every other node follows it, so the proxies' record may be outdated, or the nodes are a copy of the cluster; " + adopt
+	}
+	return without + "; " + adopt
 }
 
 // takeClusterBackAdvice is for a server whose WAL has the same file names as other WAL in the followers and in the archive.

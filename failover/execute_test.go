@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"context"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -205,6 +207,11 @@ func TestSwitchoverToAStuckFollowerHoldsNoWrite(t *testing.T) {
 		if err := w.Switchover(soon(t), w.nodes[1].Addr()); err == nil || !strings.Contains(err.Error(), "has replayed only") {
 			t.Errorf("the switchover after %s: %v", sql, err)
 		}
+	}
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if w.awaitTargetReplay(ended, w.nodes[1].Addr(), math.MaxUint64, time.Hour) == nil {
+		t.Error("the target passes when the time for the preparation has ended")
 	}
 	if now := w.decider.State().Decree.Epoch; now != epoch {
 		t.Errorf("the epoch has changed from %d to %d", epoch, now)

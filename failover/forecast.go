@@ -323,6 +323,11 @@ func (in *Input) findWarnings() (all []Concern) {
 		led := n.Seen != 0 && in.inCluster(n) && !n.Follower && n.Timeline < in.Decree.Timeline
 		switch {
 		case n == leader, n.Dead:
+		case n.isReachable() && in.inCluster(n) && n.Timeline > in.Decree.Timeline && !in.hasLeaderAnsweredSince(0):
+			all = append(all, Concern{
+				n.Address, fmt.Sprintf("is on timeline %d, and %s does not answer as the leader of timeline %d", n.Timeline, leader.Address, in.Decree.Timeline),
+				"this proxy may have missed a leader change: compare lsnproxy status on the other proxies before you change a server",
+			})
 		case in.isRival(n):
 			all = append(all, in.warnOfRival(n))
 		case n.WasAhead && !in.isManagedByPatroni():

@@ -24,6 +24,9 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() && n.CatchUpFrom == "" && !in.hasMissedLeaderChange(n) {
 			continue // it streams from another follower, or from the leader under another address
 		}
+		if (n.Timeline > in.Decree.Timeline || in.findPromotedRival() != nil) && !in.hasLeaderAnsweredSince(0) {
+			continue // it may be the standby of the only server that accepts writes
+		}
 		if n.hasRunningHook() || !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
 			continue
 		}

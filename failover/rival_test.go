@@ -607,3 +607,29 @@ func TestPrimaryCountsTowardTheLossWhileTheFormerLeaderIsUnseen(t *testing.T) {
 		}
 	}
 }
+
+// The operator has promoted n2 while the proxies were down, and the recorded leader has returned as a follower.
+func TestRivalKeepsItsFollowersUnlessTheLeaderAnswers(t *testing.T) {
+	for _, answers := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		w.promoteByHand(w.servers[1])
+		in := w.buildInput()
+		in.Nodes[0].Follower = !answers
+		in.Nodes[2].Upstream, in.Nodes[2].Sender, in.Nodes[2].Timeline, in.Nodes[2].History = "n2:5432", "n2:5432", 2, in.Nodes[1].History
+		if s, ok := in.planRepoint(0); ok != answers {
+			t.Errorf("the leader answers: %v: %+v", answers, s)
+		}
+		for _, c := range in.findWarnings()[:2] {
+			if strings.Contains(c.Remedy, "rejoin") != answers {
+				t.Errorf("the leader answers: %v: %+v", answers, c)
+			}
+		}
+		if !answers {
+			in.Nodes[0].Timeline = 2
+		}
+		if advice := in.adviseOnUnadoptedRival(&in.Nodes[1]); strings.Contains(advice, "server dead") != answers {
+			t.Errorf("all nodes follow the rival: %v: %s", !answers, advice)
+		}
+	}
+}

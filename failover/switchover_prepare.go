@@ -99,17 +99,18 @@ func (r *Runner) findRecordEnd(ctx context.Context, leader *Node) (end lsn.LSN) 
 	return end
 }
 
-// awaitTargetReplay fails if the target does not replay the leader's flushed WAL within the limit. Clients would
+// awaitTargetReplay fails if the target does not replay the leader's flushed WAL within the limit, or before ctx ends. Clients would
 // otherwise wait that long for a switchover that is then aborted. The plan judges the target in any other case.
 func (r *Runner) awaitTargetReplay(ctx context.Context, target string, flushed lsn.LSN, limit time.Duration) error {
 	p := r.probeFor(target)
-	for begun := time.Now(); p != nil && ctx.Err() == nil; time.Sleep(fastInterval) {
+	for begun := time.Now(); p != nil; time.Sleep(fastInterval) {
 		n := p.snapshot()
 		if !n.isReachable() || !n.Follower || n.Replayed >= flushed {
 			break
 		}
-		if time.Since(begun) > limit {
-			return fmt.Errorf("%s has replayed only %v of %v after %v: look there for a recovery conflict, an apply delay or paused replay", target, n.Replayed, flushed, limit)
+		if waited := time.Since(begun); waited > limit || ctx.Err() != nil {
+			return fmt.Errorf("%s has replayed only %v of %v after %v: look there for a recovery conflict, an apply delay or paused replay",
+				target, n.Replayed, flushed, waited.Round(time.Second))
 		}
 		p.requestHealthCheck()
 	}
