@@ -7,9 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// A read marks a row with the outcome of its transaction. If replay has left the page dirty, that hint reaches the disk
-// without WAL, also after a promotion. A rewind replaces only the pages that have changed since the last common
-// checkpoint began. So the earlier changes of a transaction would keep an outcome that it does not have on the leader.
+// A read marks a row with the outcome of its transaction, and on a primary it marks an index entry of a deleted row as dead.
+// If replay has left the page dirty, such a hint reaches the disk without WAL, also after a promotion. A rewind replaces
+// only the pages that have changed since the last common checkpoint began, so it can keep hints that are wrong on the leader.
 
 // findEndOfForeignWAL returns where the WAL ends that the server has replayed as a follower, and not written itself.
 // It returns noEnd if the server has not led its newest timeline.
@@ -24,8 +24,54 @@ func (j *job) findEndOfForeignWAL(d divergence) lsn.LSN {
 	return d.history[i-1].end
 }
 
-// checkDivergedHints asks for a base backup if a rewind could keep hints of a discarded outcome. It must run before
-// crash recovery, after which a follower looks like a former leader.
+// hintCheck collects what the server's WAL since the last common checkpoint says about such hints.
+type hintCheck struct {
+	divergence
+	checkpoint walRecord
+	nextXID    uint32 // a transaction before it is old: it may have changed pages before the checkpoint
+
+	allOldEnded bool // before the branch point
+	// deleters are the transactions that have deleted or replaced a row version, and have not ended before the branch point.
+	// A subtransaction stays there.
+	deleters map[uint32]bool
+
+	// These concern the diverged WAL.
+	commits, endsOld bool
+	restarts         bool // the server has started as a primary, which a follower does without standby.signal
+}
+
+func (c *hintCheck) visit(r walRecord) {
+	if r.deletesRowVersion() {
+		c.deleters[r.xid] = true
+	}
+	if r.start < c.branch {
+		if r.commitsOrAborts() {
+			delete(c.deleters, r.xid)
+		}
+		c.allOldEnded = c.allOldEnded || r.showsNoTransactionBefore(c.nextXID)
+		return
+	}
+	c.commits, c.endsOld = c.commits || r.isCommit(), c.endsOld || r.mayEndTransactionBefore(c.nextXID)
+	if r.isShutdownCheckpoint() && (r.start < c.last.start || r.start == c.last.start && c.control.state != "shut down") {
+		c.restarts = true
+	}
+}
+
+// problem returns why the server may have a wrong hint, or nil. ownWAL is the result of findEndOfForeignWAL.
+func (c *hintCheck) problem(ownWAL lsn.LSN) error {
+	// A promotion aborts the running transactions without a record.
+	abortsOld := c.history.current() != c.commonTimeline && !c.checkpoint.isShutdownCheckpoint()
+	switch {
+	case c.checkpoint.start >= ownWAL && !c.restarts: // the server has written all pages in it, and logged each later hint
+	case (c.endsOld || abortsOld) && !c.allOldEnded:
+		return errors.New("a transaction that may be older than the last common checkpoint may have another outcome on the server than on the leader")
+	case len(c.deleters) > 0 && c.commits && c.control.timeline() > c.checkpoint.checkpointTimeline():
+		return errors.New("the server may have been promoted since the last common checkpoint, and its indexes may then hide rows that the leader has")
+	}
+	return nil
+}
+
+// checkDivergedHints asks for a base backup if the server could keep a wrong hint.
 func (j *job) checkDivergedHints(ctx context.Context, d divergence) error {
 	if d.last.end <= d.branch {
 		return nil
@@ -33,26 +79,27 @@ func (j *job) checkDivergedHints(ctx context.Context, d divergence) error {
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
 	checkpoint, err := wal.findCheckpointBefore(ctx, d.branch)
-	switch ownWAL := j.findEndOfForeignWAL(d); {
-	case errors.Is(err, errNoRecord) && ownWAL <= d.branch && d.history.current() == d.commonTimeline:
+	ownWAL := j.findEndOfForeignWAL(d)
+	if errors.Is(err, errNoRecord) && ownWAL <= d.branch && d.history.current() == d.commonTimeline {
 		return nil // prepareRewind repeats the check when it has restored that WAL
-	case err != nil:
+	} else if err != nil {
 		return explainMissingWAL(err, "the last common checkpoint")
-	case checkpoint.start >= ownWAL: // it has written all pages, and each later hint was logged
+	}
+	c := &hintCheck{divergence: d, checkpoint: checkpoint, nextXID: checkpoint.checkpointXID(j.major), deleters: map[uint32]bool{}}
+	if _, err := wal.readToEnd(ctx, wal.chooseStart(checkpoint.redo(), checkpoint.start), c.visit); err != nil {
+		return err
+	}
+	if err := c.problem(ownWAL); err != nil {
+		return cannotRewind(err)
+	}
+	return nil
+}
+
+// checkHintsBeforeTruncation applies to a follower that seems to have replayed no diverged WAL. A hint of an abort does not advance
+// the minimum recovery point, so a follower that has crashed may have followed a promotion all the same.
+func (j *job) checkHintsBeforeTruncation(ctx context.Context, d divergence) error {
+	if d.history.current() == d.commonTimeline || d.control.state == "shut down in recovery" {
 		return nil
 	}
-	next := checkpoint.checkpointXID(j.major)
-	// A promotion aborts the running transactions without a record.
-	differs, allEnded := d.history.current() != d.commonTimeline && !checkpoint.isShutdownCheckpoint(), false
-	_, err = wal.readToEnd(ctx, wal.chooseStart(checkpoint.redo(), checkpoint.start), func(r walRecord) {
-		if r.start >= d.branch {
-			differs = differs || r.mayEndTransactionBefore(next)
-		} else {
-			allEnded = allEnded || r.showsNoTransactionBefore(next)
-		}
-	})
-	if differs && !allEnded {
-		return cannotRewind(errors.New("a transaction that may be older than the last common checkpoint may have another outcome on the server than on the leader"))
-	}
-	return explainMissingWAL(err, "the last common checkpoint")
+	return j.checkDivergedHints(ctx, d)
 }

@@ -1,10 +1,14 @@
 package rejoin
 
 import (
+	"errors"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 const hasOtherOutcome = "may have another outcome"
@@ -13,6 +17,7 @@ func TestRejoinKeepsNoHintOfALostOutcome(t *testing.T) {
 	t.Parallel()
 	const change = "BEGIN; DELETE FROM items; "
 	for name, c := range map[string]struct{ before, lost, how string }{
+		"a start as a primary":   {change, "COMMIT", hasOtherOutcome},
 		"an old transaction":     {change, "COMMIT", hasOtherOutcome},
 		"a prepared transaction": {change + "PREPARE TRANSACTION 'p'", "COMMIT PREPARED 'p'", hasOtherOutcome},
 		"a new transaction":      {"SELECT 1", change + "COMMIT", `how="pg_rewind`},
@@ -38,6 +43,9 @@ func TestRejoinKeepsNoHintOfALostOutcome(t *testing.T) {
 			u.awaitRows(n, old)
 			query(t, n, "SELECT count(*) FROM items")
 			query(t, n, "CHECKPOINT") // writes the page
+			if name == "a start as a primary" {
+				must(t, errors.Join(n.Stop(pgcluster.Fast), os.Remove(n.DataDir()+"/standby.signal"), n.Start(soon(t))))
+			}
 			u.rejoin(u.newRejoin(n, leader), n, leader, c.how)
 			if got := query(t, n, "SELECT count(*) FROM items"); got != "1" {
 				t.Errorf("the follower has %s rows", got)
@@ -98,5 +106,45 @@ func TestRejoinKeepsNoHintOfALeaderBeforeItsFirstCheckpoint(t *testing.T) {
 	u.rejoin(u.newRejoin(old, leader), old, leader, hasOtherOutcome)
 	if got := query(t, old, "SELECT count(*) FROM items"); got != "0" {
 		t.Errorf("the follower has %s rows", got)
+	}
+}
+
+// Only a primary heeds the mark on an index entry. In the control, the promoted server deletes nothing.
+func TestRejoinKeepsNoDeadIndexEntry(t *testing.T) {
+	t.Parallel()
+	const lookUp = "SELECT count(*) FROM jobs WHERE id = 42"
+	for lost, how := range map[string]string{"DELETE FROM jobs WHERE id = 42": "may then hide rows", "INSERT INTO orders VALUES ('lost')": `how="pg_rewind`} {
+		u := newUnattended(t, 1, map[string]string{"autovacuum": "off", "checkpoint_timeout": "1h", "enable_seqscan": "off", "enable_bitmapscan": "off"})
+		leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		query(t, leader, "CREATE TABLE dirty AS SELECT generate_series(1, 100000)") // so that the first checkpoint is slow
+		query(t, leader, "CREATE TABLE jobs (id int PRIMARY KEY); INSERT INTO jobs VALUES (42)")
+		query(t, leader, "CHECKPOINT")
+		u.insert(leader, "after the checkpoint")
+		u.awaitRows(n, leader)
+		for _, sql := range []string{"SELECT pg_promote()", lost, lookUp, "CHECKPOINT"} {
+			query(t, n, sql)
+		}
+		u.rejoin(u.newRejoin(n, leader), n, leader, how)
+		query(t, n, "SELECT pg_promote()")
+		if got := query(t, n, lookUp); got != "1" {
+			t.Errorf("the index finds %s rows", got)
+		}
+	}
+}
+
+func TestTruncationOfACrashedFollowerOfAnotherTimelineIsChecked(t *testing.T) {
+	j := &job{localServer: &localServer{Rejoin: &Rejoin{}, data: t.TempDir()}, walFormat: walFormat{segmentSize: 1 << 20, pageSize: 8192, alignment: 8}}
+	for _, c := range []struct {
+		state   string
+		common  uint32
+		checked bool
+	}{{"in archive recovery", 1, true}, {"in archive recovery", 2, false}, {"shut down in recovery", 1, false}} {
+		d := divergence{
+			control: controlData{state: c.state}, history: history{{id: 1, end: 9000}, {id: 2, begin: 9000, end: noEnd}},
+			last: walRecord{end: 9900}, commonTimeline: c.common, branch: 9000,
+		}
+		if err := j.checkHintsBeforeTruncation(t.Context(), d); needsBackup(err) != c.checked { // without WAL, the check fails
+			t.Errorf("%+v: %v", c, err)
+		}
 	}
 }

@@ -65,7 +65,9 @@ func (j *job) rewind(ctx context.Context) error {
 	switch method := d.chooseMethod(); method {
 	case changeNothing, truncateWAL:
 		if method == truncateWAL {
-			err = j.keepDivergedWAL(ctx, d)
+			if err = j.keepDivergedWAL(ctx, d); err == nil {
+				err = j.checkHintsBeforeTruncation(ctx, d)
+			}
 		}
 		if err == nil {
 			err = j.checkStillStopped()

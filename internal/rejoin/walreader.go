@@ -70,6 +70,11 @@ func (r walRecord) checkpointCounters(major int) []byte {
 	return r.prefix[r.mainDataOffset()+offset:]
 }
 
+// checkpointTimeline returns the timeline on which a checkpoint was made.
+func (r walRecord) checkpointTimeline() uint32 {
+	return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+8:])
+}
+
 // checkpointXID returns the next transaction ID as of a checkpoint's redo point, without its epoch.
 func (r walRecord) checkpointXID(major int) uint32 {
 	return uint32(binary.NativeEndian.Uint64(r.checkpointCounters(major)))
@@ -95,6 +100,16 @@ func (r walRecord) mayEndTransactionBefore(xid uint32) bool {
 // and none of them is older than xid.
 func (r walRecord) showsNoTransactionBefore(xid uint32) bool {
 	return r.resourceManager == 8 && r.kind == 0x10 && int32(binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+16:])-xid) >= 0
+}
+
+// deletesRowVersion reports whether the record is a DELETE, or an UPDATE that needs new index entries.
+func (r walRecord) deletesRowVersion() bool {
+	return r.resourceManager == 10 && (r.kind&0x70 == 0x10 || r.kind&0x70 == 0x20)
+}
+
+// commitsOrAborts reports whether the record ends the transaction in its header.
+func (r walRecord) commitsOrAborts() bool {
+	return r.resourceManager == 1 && (r.kind&0x70 == 0x00 || r.kind&0x70 == 0x20)
 }
 
 // isCommit reports whether the record is a COMMIT, a PREPARE TRANSACTION or a COMMIT PREPARED.
