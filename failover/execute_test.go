@@ -5,6 +5,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -218,4 +219,19 @@ func TestSwitchoverToAStuckFollowerHoldsNoWrite(t *testing.T) {
 	}
 	must(t, w.nodes[1].ResumeReplay(soon(t)))
 	must(t, w.Switchover(soon(t), w.nodes[1].Addr()))
+}
+
+func TestStatusWarnsOfARefusedLogin(t *testing.T) {
+	t.Parallel()
+	w := startCluster(t, fastOptions(), twoFollowers)
+	warns := func() bool {
+		return slices.ContainsFunc(w.Status().Concerns, func(c Concern) bool {
+			return c.Node == w.nodes[0].Addr() && strings.Contains(c.Why, "refuses the login")
+		})
+	}
+	right := *w.login.Load()
+	w.SetLogin(Login{User: "unknown"})
+	eventually(t, "the warning appears", func() bool { w.checkPrivileges(soon(t)); return warns() })
+	w.SetLogin(right)
+	eventually(t, "the warning ends", func() bool { w.checkPrivileges(soon(t)); return !warns() })
 }

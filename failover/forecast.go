@@ -325,8 +325,8 @@ func (in *Input) findWarnings() (all []Concern) {
 		case n == leader, n.Dead:
 		case n.isReachable() && in.inCluster(n) && n.Timeline > in.Decree.Timeline && !in.hasLeaderAnsweredSince(0):
 			all = append(all, Concern{
-				n.Address, fmt.Sprintf("is on timeline %d, and %s does not answer as the leader of timeline %d", n.Timeline, leader.Address, in.Decree.Timeline),
-				"this proxy may have missed a leader change: compare lsnproxy status on the other proxies before you change a server",
+				n.Address, fmt.Sprintf("is on timeline %d, and this proxy cannot confirm that %s leads timeline %d", n.Timeline, leader.Address, in.Decree.Timeline),
+				"this proxy may have missed a leader change, or cannot check that server: find out which one leads before you change either",
 			})
 		case in.isRival(n):
 			all = append(all, in.warnOfRival(n))

@@ -2,21 +2,25 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // privilegeAudit records which of the privileges needed for a failover the proxy's role lacks, by
 // node address and action. The result affects only the predicted outcome of a failover and the
 // warnings; a real failover attempts every action anyway. It is safe for concurrent use.
 type privilegeAudit struct {
-	missing atomic.Pointer[map[string]map[Do]string]
+	missing       atomic.Pointer[map[string]map[Do]string]
+	refusedLogins atomic.Pointer[[]Concern]
 }
 
 // alterSystemRefusal is how PostgreSQL's error for allow_alter_system = off begins.
@@ -27,24 +31,46 @@ const auditInterval = 30 * time.Second
 
 // checkPrivilegesLoop checks the role's privileges on every node periodically, until ctx ends.
 func (r *Runner) checkPrivilegesLoop(ctx context.Context) {
-	every := time.NewTicker(auditInterval)
-	defer every.Stop()
 	for {
-		missing := make(map[string]map[Do]string)
-		for _, p := range r.allProbes() {
-			limited, cancel := context.WithTimeout(ctx, r.o.Timeout)
-			if l, err := r.missingPrivileges(limited, p.address); err == nil {
-				missing[p.address] = l
-			}
-			cancel()
+		pause := auditInterval
+		if r.checkPrivileges(ctx); len(r.privileges.warnOfRefusedLogins()) > 0 {
+			pause /= 6 // so that the warning ends soon after a correction
 		}
-		r.privileges.missing.Store(&missing)
 		select {
 		case <-ctx.Done():
 			return
-		case <-every.C:
+		case <-time.After(pause):
 		}
 	}
+}
+
+// checkPrivileges logs in on every node. The health checks keep their connections, so they do not notice a changed password.
+func (r *Runner) checkPrivileges(ctx context.Context) {
+	missing := make(map[string]map[Do]string)
+	var refused []Concern
+	for _, p := range r.allProbes() {
+		limited, cancel := context.WithTimeout(ctx, r.o.Timeout)
+		l, err := r.missingPrivileges(limited, p.address)
+		cancel()
+		if err == nil {
+			missing[p.address] = l
+		} else if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == sqlstate.InvalidPassword || e.Code == sqlstate.InvalidAuthorization) {
+			refused = append(refused, Concern{
+				p.address, "refuses the login that a failover or a fence needs: " + e.Message,
+				"check failover.user and failover.password, which default to those of monitor, and pg_hba.conf there",
+			})
+		}
+	}
+	r.privileges.missing.Store(&missing)
+	r.privileges.refusedLogins.Store(&refused)
+}
+
+// warnOfRefusedLogins returns a warning for each node that refused the role's login at the latest check.
+func (r *privilegeAudit) warnOfRefusedLogins() []Concern {
+	if refused := r.refusedLogins.Load(); refused != nil {
+		return *refused
+	}
+	return nil
 }
 
 // missingPrivileges returns the actions that the role may not perform on one node, each with the

@@ -480,7 +480,7 @@ func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 	}
 	if in != nil {
 		status.Remedy, status.Change, status.Nodes = in.adviseOnBlockedStep(s), in.Decree.Change, in.Nodes
-		status.Concerns = slices.Concat(status.Concerns, findAgentConcerns(in.Nodes))
+		status.Concerns = slices.Concat(status.Concerns, findAgentConcerns(in.Nodes), r.privileges.warnOfRefusedLogins())
 		status.Limited = in.isLimitReached()
 	}
 	if inMaintenance(state) {

@@ -496,3 +496,22 @@ func (u *unattended) awaitReceipt(n, leader *pgcluster.Node) {
 	end := query(u.t, leader, "SELECT pg_current_wal_flush_lsn()::text")
 	eventually(u.t, n.Name()+" has received "+end, func() bool { return tryQuery(n, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
 }
+
+func TestSourceCheckNeedsThePrivilegeToFlush(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	r := u.newRejoin(n, leader)
+	r.setDefaults()
+	must(t, r.CheckSource(soon(t)))
+	function := query(t, leader, "SELECT min(oid)::regprocedure FROM pg_proc WHERE proname = 'pg_logical_emit_message'")
+	query(t, leader, "REVOKE EXECUTE ON FUNCTION "+function+" FROM PUBLIC")
+	err := r.CheckSource(soon(t))
+	if !errors.Is(err, ErrPrivileges) {
+		t.Fatalf("got %v", err)
+	}
+	_, grant, _ := strings.Cut(err.Error(), ": run ")
+	query(t, leader, grant)
+	must(t, r.Follow(soon(t), ""))
+	must(t, mustValue(r.findDataDir()).stop(soon(t)))
+}
