@@ -230,8 +230,11 @@ func TestStatusWarnsOfARefusedLogin(t *testing.T) {
 		})
 	}
 	right := *w.login.Load()
-	w.SetLogin(Login{User: "unknown"})
-	eventually(t, "the warning appears", func() bool { w.checkPrivileges(soon(t)); return warns() })
-	w.SetLogin(right)
-	eventually(t, "the warning ends", func() bool { w.checkPrivileges(soon(t)); return !warns() })
+	w.exec(0, "CREATE ROLE barred LOGIN; REVOKE CONNECT ON DATABASE postgres FROM PUBLIC")
+	for _, user := range []string{"unknown", "barred"} {
+		w.SetLogin(Login{User: user})
+		eventually(t, "the warning appears", func() bool { w.checkPrivileges(soon(t)); return warns() })
+		w.SetLogin(right)
+		eventually(t, "the warning ends", func() bool { w.checkPrivileges(soon(t)); return !warns() })
+	}
 }

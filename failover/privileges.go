@@ -54,15 +54,24 @@ func (r *Runner) checkPrivileges(ctx context.Context) {
 		cancel()
 		if err == nil {
 			missing[p.address] = l
-		} else if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == sqlstate.InvalidPassword || e.Code == sqlstate.InvalidAuthorization) {
+		} else if why := explainRefusedLogin(err); why != "" {
 			refused = append(refused, Concern{
-				p.address, "refuses the login that a failover or a fence needs: " + e.Message,
-				"check failover.user and failover.password, which default to those of monitor, and pg_hba.conf there",
+				p.address, "refuses the login that a failover or a fence needs: " + why,
+				"check failover.user and failover.password, which default to those of monitor, CONNECT on failover.database, and pg_hba.conf there",
 			})
 		}
 	}
 	r.privileges.missing.Store(&missing)
 	r.privileges.refusedLogins.Store(&refused)
+}
+
+// explainRefusedLogin returns the server's message if it has refused a login for a reason that lasts, or "".
+func explainRefusedLogin(err error) string {
+	lasting := []string{sqlstate.InvalidPassword, sqlstate.InvalidAuthorization, sqlstate.InsufficientPrivilege, sqlstate.InvalidCatalogName}
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && errors.As(err, new(*pgconn.ConnectError)) && slices.Contains(lasting, e.Code) {
+		return e.Message
+	}
+	return ""
 }
 
 // warnOfRefusedLogins returns a warning for each node that refused the role's login at the latest check.

@@ -212,7 +212,8 @@ func (r *Rejoin) CheckSource(ctx context.Context) error {
 func (s *leaderConn) checkMayFlush(ctx context.Context) error {
 	var missing string
 	err := s.conn.QueryRow(ctx, `SELECT COALESCE(min(oid::regprocedure::text), '') FROM pg_proc
- WHERE proname = 'pg_logical_emit_message' AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')`).Scan(&missing)
+ WHERE pronamespace = 'pg_catalog'::regnamespace AND proname = 'pg_logical_emit_message'
+ AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')`).Scan(&missing)
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == sqlstate.InsufficientPrivilege {
 		return nil // a rejoin does not read pg_proc
 	} else if missing != "" {

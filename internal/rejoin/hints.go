@@ -3,6 +3,7 @@ package rejoin
 import (
 	"context"
 	"errors"
+	"math"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -36,8 +37,10 @@ type hintCheck struct {
 	deleters map[uint32]bool
 
 	// These concern the diverged WAL.
-	commits, endsOld bool
-	restarts         bool // the server has started as a primary, which a follower does without standby.signal
+	endsOld      bool
+	oldestCommit int32 // as a result of sinceCheckpoint
+	unlogged     bool  // wal_log_hints may have been turned on, so the hints before that may have no WAL
+	restarts     bool  // the server has started as a primary, which a follower does without standby.signal
 }
 
 func (c *hintCheck) visit(r walRecord) {
@@ -51,10 +54,29 @@ func (c *hintCheck) visit(r walRecord) {
 		c.allOldEnded = c.allOldEnded || r.showsNoTransactionBefore(c.nextXID)
 		return
 	}
-	c.commits, c.endsOld = c.commits || r.isCommit(), c.endsOld || r.mayEndTransactionBefore(c.nextXID)
+	c.endsOld = c.endsOld || r.mayEndTransactionBefore(c.nextXID)
+	c.unlogged = c.unlogged || r.changesSettings() && !c.control.hasChecksums()
+	if r.endsPreparedTransaction() {
+		c.oldestCommit = math.MinInt32
+	} else if r.isCommit() {
+		c.oldestCommit = min(c.oldestCommit, c.sinceCheckpoint(r.xid))
+	}
 	if r.isShutdownCheckpoint() && (r.start < c.last.start || r.start == c.last.start && c.control.state != "shut down") {
 		c.restarts = true
 	}
+}
+
+// sinceCheckpoint orders transaction IDs in spite of their wraparound.
+func (c *hintCheck) sinceCheckpoint(xid uint32) int32 { return int32(xid - c.nextXID) }
+
+// mayCommitDeletion reports whether a diverged commit may be that of a deleter, or of its parent, which is older.
+func (c *hintCheck) mayCommitDeletion() bool {
+	for xid := range c.deleters {
+		if c.sinceCheckpoint(xid) >= c.oldestCommit {
+			return true
+		}
+	}
+	return false
 }
 
 // problem returns why the server may have a wrong hint, or nil. ownWAL is the result of findEndOfForeignWAL.
@@ -62,11 +84,11 @@ func (c *hintCheck) problem(ownWAL lsn.LSN) error {
 	// A promotion aborts the running transactions without a record.
 	abortsOld := c.history.current() != c.commonTimeline && !c.checkpoint.isShutdownCheckpoint()
 	switch {
-	case c.checkpoint.start >= ownWAL && !c.restarts: // the server has written all pages in it, and logged each later hint
+	case c.checkpoint.start >= ownWAL && !c.restarts && !c.unlogged: // the server has written all pages in it, and logged each later hint
 	case (c.endsOld || abortsOld) && !c.allOldEnded:
 		return errors.New("a transaction that may be older than the last common checkpoint may have another outcome on the server than on the leader")
-	case len(c.deleters) > 0 && c.commits && c.control.timeline() > c.checkpoint.checkpointTimeline():
-		return errors.New("the server may have been promoted since the last common checkpoint, and its indexes may then hide rows that the leader has")
+	case c.mayCommitDeletion() && (c.unlogged || c.control.timeline() > c.checkpoint.checkpointTimeline()):
+		return errors.New("the server may have been promoted, or have turned on wal_log_hints, since the last common checkpoint, and its indexes may then hide rows that the leader has")
 	}
 	return nil
 }
@@ -85,7 +107,7 @@ func (j *job) checkDivergedHints(ctx context.Context, d divergence) error {
 	} else if err != nil {
 		return explainMissingWAL(err, "the last common checkpoint")
 	}
-	c := &hintCheck{divergence: d, checkpoint: checkpoint, nextXID: checkpoint.checkpointXID(j.major), deleters: map[uint32]bool{}}
+	c := &hintCheck{divergence: d, checkpoint: checkpoint, nextXID: checkpoint.checkpointXID(j.major), deleters: map[uint32]bool{}, oldestCommit: math.MaxInt32}
 	if _, err := wal.readToEnd(ctx, wal.chooseStart(checkpoint.redo(), checkpoint.start), c.visit); err != nil {
 		return err
 	}
@@ -96,9 +118,9 @@ func (j *job) checkDivergedHints(ctx context.Context, d divergence) error {
 }
 
 // checkHintsBeforeTruncation applies to a follower that seems to have replayed no diverged WAL. A hint of an abort does not advance
-// the minimum recovery point, so a follower that has crashed may have followed a promotion all the same.
+// the minimum recovery point, so it may have followed a promotion all the same.
 func (j *job) checkHintsBeforeTruncation(ctx context.Context, d divergence) error {
-	if d.history.current() == d.commonTimeline || d.control.state == "shut down in recovery" {
+	if d.history.current() == d.commonTimeline {
 		return nil
 	}
 	return j.checkDivergedHints(ctx, d)

@@ -2,12 +2,15 @@ package rejoin
 
 import (
 	"errors"
+	"math"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -132,19 +135,61 @@ func TestRejoinKeepsNoDeadIndexEntry(t *testing.T) {
 	}
 }
 
-func TestTruncationOfACrashedFollowerOfAnotherTimelineIsChecked(t *testing.T) {
-	j := &job{localServer: &localServer{Rejoin: &Rejoin{}, data: t.TempDir()}, walFormat: walFormat{segmentSize: 1 << 20, pageSize: 8192, alignment: 8}}
-	for _, c := range []struct {
-		state   string
-		common  uint32
-		checked bool
-	}{{"in archive recovery", 1, true}, {"in archive recovery", 2, false}, {"shut down in recovery", 1, false}} {
-		d := divergence{
-			control: controlData{state: c.state}, history: history{{id: 1, end: 9000}, {id: 2, begin: 9000, end: noEnd}},
-			last: walRecord{end: 9900}, commonTimeline: c.common, branch: 9000,
+// The follower's minimum recovery point stays before the promotion, so it needs no rewind.
+func TestFollowerOfAMistakenPromotionIsCopied(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"autovacuum": "off", "checkpoint_timeout": "1h"})
+	leader, promoted, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, n, "ALTER SYSTEM SET primary_slot_name = ''")
+	must(t, n.Set(soon(t), "primary_conninfo", promoted.URL("postgres")))
+	query(t, leader, "CREATE TABLE dirty AS SELECT generate_series(1, 100000)") // so that the first checkpoint is slow
+	query(t, leader, "CREATE TABLE items (n int); CREATE TABLE scratch ()")
+	session := mustValue(pgx.Connect(soon(t), leader.URL("postgres")))
+	defer func() { _ = session.Close(soon(t)) }()
+	mustValue(session.Exec(soon(t), "BEGIN; INSERT INTO items VALUES (1)"))
+	query(t, leader, "CHECKPOINT")
+	query(t, leader, "DROP TABLE scratch; INSERT INTO orders VALUES ('after the checkpoint')")
+	u.awaitRows(n, leader)
+	query(t, promoted, "SELECT pg_promote()")
+	end := query(t, promoted, "SELECT pg_logical_emit_message(true, '', '')") // changes no page
+	eventually(t, "the follower has replayed the promotion", func() bool { return tryQuery(n, "SELECT pg_last_wal_replay_lsn() >= '"+end+"'") == "t" })
+	query(t, n, "SELECT count(*) FROM items")
+	must(t, n.Stop(pgcluster.Immediate))
+	mustValue(session.Exec(soon(t), "COMMIT"))
+	u.rejoin(u.newRejoin(n, leader), n, leader, hasOtherOutcome)
+}
+
+func TestOnlyALostDeletionCanLeaveADeadIndexEntry(t *testing.T) {
+	deletion := func(xid uint32) walRecord { return walRecord{resourceManager: 10, kind: 0x10, xid: xid} }
+	commit := func(xid uint32) walRecord { return walRecord{resourceManager: 1, xid: xid} }
+	settings := walRecord{kind: 0x60}
+	for name, test := range map[string]struct {
+		shared, diverged []walRecord
+		promoted, wrong  bool
+	}{
+		"a lost deletion":          {nil, []walRecord{deletion(10), commit(10)}, true, true},
+		"only its commit is lost":  {[]walRecord{deletion(11)}, []walRecord{commit(10)}, true, true},
+		"a shared deletion":        {[]walRecord{deletion(11), commit(11)}, []walRecord{commit(10)}, true, false},
+		"a shared subtransaction":  {[]walRecord{deletion(11), commit(10)}, []walRecord{commit(12)}, true, false},
+		"no commit":                {nil, []walRecord{deletion(10)}, true, false},
+		"no promotion":             {nil, []walRecord{deletion(10), commit(10)}, false, false},
+		"wal_log_hints came later": {nil, []walRecord{deletion(10), commit(10), settings}, false, true},
+	} {
+		c := &hintCheck{nextXID: 10, deleters: map[uint32]bool{}, oldestCommit: math.MaxInt32}
+		c.branch, c.history, c.commonTimeline = 1, history{{id: 1}}, 1
+		c.control.fields = map[string]string{"Data page checksum version": "0"}
+		var ownWAL lsn.LSN
+		if test.promoted {
+			c.control.checkpointTimeline, ownWAL = 1, 1
 		}
-		if err := j.checkHintsBeforeTruncation(t.Context(), d); needsBackup(err) != c.checked { // without WAL, the check fails
-			t.Errorf("%+v: %v", c, err)
+		for i, r := range slices.Concat(test.shared, test.diverged) {
+			if i >= len(test.shared) {
+				r.start = 1
+			}
+			c.visit(r)
+		}
+		if err := c.problem(ownWAL); (err != nil) != test.wrong {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }

@@ -503,6 +503,8 @@ func TestSourceCheckNeedsThePrivilegeToFlush(t *testing.T) {
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 	r := u.newRejoin(n, leader)
 	r.setDefaults()
+	query(t, leader, `CREATE FUNCTION public.pg_logical_emit_message(boolean, text, text) RETURNS int RETURN 1;
+ REVOKE EXECUTE ON FUNCTION public.pg_logical_emit_message FROM PUBLIC`)
 	must(t, r.CheckSource(soon(t)))
 	function := query(t, leader, "SELECT min(oid)::regprocedure FROM pg_proc WHERE proname = 'pg_logical_emit_message'")
 	query(t, leader, "REVOKE EXECUTE ON FUNCTION "+function+" FROM PUBLIC")

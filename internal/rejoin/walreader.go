@@ -102,6 +102,9 @@ func (r walRecord) showsNoTransactionBefore(xid uint32) bool {
 	return r.resourceManager == 8 && r.kind == 0x10 && int32(binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+16:])-xid) >= 0
 }
 
+// changesSettings reports whether the record announces new values of the settings that the control file stores.
+func (r walRecord) changesSettings() bool { return r.resourceManager == 0 && r.kind == 0x60 }
+
 // deletesRowVersion reports whether the record is a DELETE, or an UPDATE that needs new index entries.
 func (r walRecord) deletesRowVersion() bool {
 	return r.resourceManager == 10 && (r.kind&0x70 == 0x10 || r.kind&0x70 == 0x20)
