@@ -223,6 +223,14 @@ func TestRecoveryDeadlock(t *testing.T) {
 		`create function looks(i int, nap float) returns bigint stable language plpgsql as
 			'begin perform pg_sleep(nap) where i = 1; return (select count(*) from locked_later); end'`,
 		"delete from pinned where i > 50")
+	// An older transaction, such as an ANALYZE, would make replay wait for the reader's snapshot instead of its pin.
+	afterDelete := queryInt(t, leader, "select txid_snapshot_xmax(txid_current_snapshot())")
+	followers := []*pgx.Conn{connectDirect(t, sharedCluster(t).Nodes()[1]), connectDirect(t, sharedCluster(t).Nodes()[2])}
+	for _, follower := range followers {
+		eventually(t, "older transactions have ended", func() bool {
+			return queryInt(t, follower, "select txid_snapshot_xmin(txid_current_snapshot())") >= afterDelete
+		})
+	}
 	conn := p.connect(t, "application_name=deadlock")
 	awaitFollower(t, conn, "select sum(looks(i, 0)) from pinned")
 	before := p.server.Stat().Replays["40P01"]
@@ -231,7 +239,6 @@ func TestRecoveryDeadlock(t *testing.T) {
 		_, err := conn.Exec(t.Context(), "select sum(looks(i, 3)) from pinned")
 		result <- err
 	}()
-	followers := []*pgx.Conn{connectDirect(t, sharedCluster(t).Nodes()[1]), connectDirect(t, sharedCluster(t).Nodes()[2])}
 	var follower *pgx.Conn
 	var reader int
 	eventually(t, "the read on a follower", func() bool {
