@@ -286,3 +286,26 @@ func TestLoginTriggers(t *testing.T) {
 		}
 	}
 }
+
+// The query for the changed settings is sent with the request, before the server reports the reload.
+func TestRequestThatChangesASettingKeepsNoReadOnlyDefault(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{})
+	leader := c.Nodes()[0]
+	p := startProxy(t, c, func(s *settings) { s.pool.Size = 1 })
+	reload := func(value string) {
+		execOnNode(t, leader, "alter system set default_transaction_read_only = "+value, "select pg_reload_conf()")
+		eventually(t, "the server has reloaded", func() bool { return dialRaw(t, leader.Addr(), nil).queryValue(readOnlyOnLeader) == value })
+	}
+	for _, sql := range []string{"set work_mem = '5MB'", "select set_config('work_mem', '5MB', false)", "do 'begin set work_mem = 5120; end'"} {
+		client, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		client.queryValue(readOnlyOnLeader)
+		reload("on")
+		client.exchange(query(sql))
+		other.queryValue(readOnlyOnLeader) // so that the client's settings are applied anew
+		reload("off")
+		if got := client.queryValue(readOnlyOnLeader) + " " + client.queryValue("show work_mem"); got != "off 5MB" {
+			t.Errorf("after %s: %s", sql, got)
+		}
+	}
+}

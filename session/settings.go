@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -222,6 +223,9 @@ func (s *session) refreshSettings() error {
 	for attempt := 0; ; attempt++ {
 		reset, names := s.resetSettingsPredicate(), s.settingsNeedingQuery(s.dirtySettings)
 		names = slices.DeleteFunc(names, reset)
+		if attempt < 2 && slices.Contains(names, readOnlySetting) && !bytes.Contains(c.settingsRow, []byte(" "+readOnlySetting)) {
+			c.settingsRow = nil // that query was sent before the server reported a reload
+		}
 		if len(names) == 0 || c.settingsRow != nil {
 			s.storeQueriedSettings(reset)
 			return nil
