@@ -73,7 +73,7 @@ func (in *Input) findSilentLeader() *Node {
 // or an earlier target may have fenced it, and a follower may be detached. Undoing either needs that connection.
 func (in *Input) canKeepUnreached(old *Node) bool {
 	c := in.Decree.Change
-	isDetached := func(n Node) bool { // a single proxy's epochs begin anew when it restarts
+	isDetached := func(n Node) bool { // a single proxy's epochs begin again when it restarts
 		return n.Follower && n.Quieted && (n.QuietedIn == in.Decree.Epoch || n.isReachable())
 	}
 	return c.Want == "" && c.Covered == 0 && !old.Fenced && !slices.ContainsFunc(in.Nodes, isDetached) &&

@@ -297,12 +297,16 @@ func TestRequestThatChangesASettingKeepsNoReadOnlyDefault(t *testing.T) {
 		execOnNode(t, leader, "alter system set default_transaction_read_only = "+value, "select pg_reload_conf()")
 		eventually(t, "the server has reloaded", func() bool { return dialRaw(t, leader.Addr(), nil).queryValue(readOnlyOnLeader) == value })
 	}
-	for _, sql := range []string{"set work_mem = '5MB'", "select set_config('work_mem', '5MB', false)", "do 'begin set work_mem = 5120; end'"} {
+	const failingSet = "set work_mem = 'much'"
+	for _, sql := range []string{"set work_mem = '5MB'", "select set_config('work_mem', '5MB', false)", "do 'begin set work_mem = 5120; end'", failingSet} {
 		client, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		if sql == failingSet {
+			client.exchange(query("set work_mem = '5MB'"))
+		}
 		client.queryValue(readOnlyOnLeader)
 		reload("on")
 		client.exchange(query(sql))
-		other.queryValue(readOnlyOnLeader) // so that the client's settings are applied anew
+		other.queryValue(readOnlyOnLeader) // so that the client's settings are applied again
 		reload("off")
 		if got := client.queryValue(readOnlyOnLeader) + " " + client.queryValue("show work_mem"); got != "off 5MB" {
 			t.Errorf("after %s: %s", sql, got)

@@ -210,8 +210,6 @@ func (s *session) refreshSettings() error {
 	}
 	if s.isFailedSet() {
 		c.settingsRow, s.dirtySettings = nil, ""
-		s.storeQueriedSettings(func(string) bool { return false }) // store only the parameters that the server has reported
-		return nil
 	}
 	if c.class.Reset == route.ResetNone && s.dirtySettings != "" && areSettingsTooLarge(s.settings) {
 		s.setPinReasons(s.pins | route.PinSetting)

@@ -210,7 +210,7 @@ func TestDropThatIsNotReplayedDoesNotHideACopy(t *testing.T) {
 func TestRewindDoesNotRepeatACopyThatBothServersMade(t *testing.T) {
 	t.Parallel()
 	u, old, leader, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
-	query(t, leader, "CHECKPOINT") // or else replay would build the template anew
+	query(t, leader, "CHECKPOINT") // or else replay would build the template again
 	query(t, old, fileCopy)
 	queryIn(t, u, old, "shop", "INSERT INTO items VALUES (2)")
 	query(t, old, "CHECKPOINT")
