@@ -120,9 +120,9 @@ func (j *job) checkLeadersWAL(ctx context.Context, c *replayCheck) error {
 	return nil
 }
 
-// checkDivergedWAL asks for a base backup if the WAL that a rewind would discard moves a database or replaces a tablespace.
+// checkDivergedMoves asks for a base backup if the WAL that a rewind would discard moves a database or replaces a tablespace.
 // pg_rewind finds changed blocks by their path, so it misses those of a database that was moved away and back.
-func (j *job) checkDivergedWAL(ctx context.Context, d divergence) error {
+func (j *job) checkDivergedMoves(ctx context.Context, d divergence) error {
 	c := j.newReplayCheck(d.branch)
 	if err := c.readLocalWAL(ctx, j, d.history); err != nil && !errors.Is(err, errNoRecord) { // pg_rewind fails if it needs that WAL
 		return err

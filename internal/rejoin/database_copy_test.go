@@ -29,11 +29,14 @@ func newShop(t *testing.T, settings map[string]string) (u *unattended, n, other 
 	queryIn(t, u, n, "postgres", "CHECKPOINT")
 	u.insert(n, "after the shop")
 	u.awaitRows(other, n)
-	fileCopy = "CREATE DATABASE snapshot TEMPLATE shop"
-	if mustValue(readMajorVersion(n.DataDir())) >= 15 {
-		fileCopy += " STRATEGY FILE_COPY"
+	return u, n, other, copyShopByFiles(n)
+}
+
+func copyShopByFiles(n *pgcluster.Node) string {
+	if mustValue(readMajorVersion(n.DataDir())) < 15 {
+		return "CREATE DATABASE snapshot TEMPLATE shop"
 	}
-	return u, n, other, fileCopy
+	return "CREATE DATABASE snapshot TEMPLATE shop STRATEGY FILE_COPY"
 }
 
 func TestRewindAfterTheLeaderHasCopiedADatabase(t *testing.T) {

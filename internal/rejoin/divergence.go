@@ -21,8 +21,8 @@ type divergence struct {
 	last    walRecord // the server's last WAL record
 	// filesChanged is the end of the last record whose replay may have changed files without a trace in the control file.
 	filesChanged lsn.LSN
-	orphans      []string // see orphans.go
-	nextOID      uint32   // the first OID that is not reserved at the branch point, or 0 if the server has no WAL there
+	hasOrphans   bool   // see orphans.go
+	nextOID      uint32 // the first OID that is not reserved at the branch point, or 0 if the server has no WAL there
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
@@ -49,7 +49,7 @@ func (d divergence) chooseMethod() rewindMethod {
 	hasCheckpoint := c.checkpointTimeline == c.minRecoveryTimeline
 	replayIsKnown := c.isFollower() && (hasCheckpoint || d.history.current() > c.timeline())
 	switch {
-	case len(d.orphans) > 0 && (c.allowsRewind() || c.state != "shut down"): // the files may be valid, and a switchover must not need a base backup
+	case d.hasOrphans && (c.allowsRewind() || c.state != "shut down"): // the files may be valid, and a switchover must not need a base backup
 		return recoverAndRewind
 	case max(d.last.end, c.minRecovery) <= d.branch:
 		return changeNothing
@@ -96,7 +96,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		if d.nextOID, err = j.findNextOID(ctx, wal, d.control, d.branch); err != nil {
 			return d, err
 		}
-		d.orphans = j.listOrphanedFiles(d.nextOID)
+		d.hasOrphans = len(j.listOrphanedFiles(d.nextOID)) > 0
 	}
 	shared := d.last
 	if d.last.end > d.branch {

@@ -53,7 +53,7 @@ func TestOrphansNeedARewindUnlessACleanShutdownWouldCostABaseBackup(t *testing.T
 	} {
 		fields := map[string]string{"wal_log_hints setting": c.hints, "Data page checksum version": c.checksums}
 		d := divergence{
-			control: controlData{state: c.state, fields: fields}, orphans: []string{"base/5/16384"},
+			control: controlData{state: c.state, fields: fields}, hasOrphans: true,
 			history: history{{id: 1, end: noEnd}}, last: walRecord{end: 500}, branch: 500,
 		}
 		if got := d.chooseMethod(); got != c.want {

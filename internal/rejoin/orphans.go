@@ -78,15 +78,13 @@ const hiddenSuffix = ".orphan"
 
 // hideOrphans renames the files, so that pg_rewind removes them. It would otherwise keep the blocks that no WAL
 // mentions. They may be valid or hold diverged commits, so they are needed until pg_rewind begins to write.
-func hideOrphans(files []string) (hidden hiddenFiles, err error) {
+func hideOrphans(files []string) (hiddenFiles, error) {
 	for _, file := range files {
-		if err := os.Rename(file, file+hiddenSuffix); err == nil {
-			hidden = append(hidden, file)
-		} else if !errors.Is(err, os.ErrNotExist) { // crash recovery may have removed it
+		if err := os.Rename(file, file+hiddenSuffix); err != nil {
 			return nil, err
 		}
 	}
-	return hidden, nil
+	return files, nil
 }
 
 func (hidden hiddenFiles) putBack(syncDir func(string) error) (err error) {

@@ -76,10 +76,6 @@ func TestRewindReplacesALostCopyWhoseOIDTheLeaderHasReused(t *testing.T) {
 	for _, isFollower := range []bool{false, true} {
 		u := newUnattended(t, 2, map[string]string{"autovacuum": "off"})
 		old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
-		fileCopy := "CREATE DATABASE snapshot TEMPLATE shop"
-		if mustValue(readMajorVersion(n.DataDir())) >= 15 {
-			fileCopy += " STRATEGY FILE_COPY"
-		}
 		query(t, old, "CREATE DATABASE shop")
 		queryIn(t, u, old, "shop", "CREATE TABLE items AS SELECT 1 AS n")
 		must(t, errors.Join(old.Stop(pgcluster.Fast), old.Start(soon(t)))) // gives up the reserved OIDs
@@ -88,7 +84,7 @@ func TestRewindReplacesALostCopyWhoseOIDTheLeaderHasReused(t *testing.T) {
 		u.awaitRows(n, old)
 		must(t, n.PauseReplay(soon(t)))
 		u.promote(leader)
-		query(t, old, fileCopy)
+		query(t, old, copyShopByFiles(old))
 		u.awaitReceipt(n, old)
 		file := queryIn(t, u, old, "snapshot", "SELECT pg_relation_filepath('items')")
 		must(t, old.Kill())

@@ -89,9 +89,6 @@ func (j *job) rewind(ctx context.Context) error {
 		how = "pg_rewind to " + d.branch.String()
 		replay := j.newReplayCheck(d.branch)
 		if err = j.prepareRewind(ctx, &d, method, replay); err == nil {
-			err = j.checkDivergedWAL(ctx, d)
-		}
-		if err == nil {
 			err = j.runPgRewind(ctx, d, replay)
 		}
 	}
@@ -112,7 +109,7 @@ func (j *job) rewind(ctx context.Context) error {
 }
 
 // prepareRewind keeps the diverged WAL, and brings both servers into the state that pg_rewind needs.
-// It updates d.orphans if it has to replay or restore WAL.
+// It updates d.nextOID if it has to restore WAL.
 func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMethod, replay *replayCheck) error {
 	if d.control.minRecovery > d.last.end {
 		return cannotRewind(errors.New("the server needs WAL from an earlier leader to become consistent"))
@@ -128,7 +125,10 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if j.leader.checksums && !d.control.hasChecksums() { // pg_rewind copies the leader's control file
 		return cannotRewind(errors.New("only the leader has data checksums, so this server's pages would count as corrupt"))
 	}
-	if err := cmp.Or(j.checkTablespacesAllowRewind(ctx, d.nextOID), j.checkDivergedHints(ctx, *d)); err != nil {
+	if err := j.checkTablespacesAllowRewind(ctx, d.nextOID); err != nil {
+		return err
+	}
+	if err := j.checkDivergedWAL(ctx, *d); err != nil {
 		return err
 	}
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
@@ -147,11 +147,10 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 		if err := j.recoverFromCrash(ctx, d.control); err != nil {
 			return err
 		}
-		// The recovery may have dropped a tablespace that the leader has, or copied a database that it lacks.
+		// The recovery may have dropped a tablespace that the leader has.
 		if err := j.checkTablespacesAllowRewind(ctx, d.nextOID); err != nil {
 			return err
 		}
-		d.orphans = j.listOrphanedFiles(d.nextOID)
 	}
 	if !useArchive {
 		return nil
@@ -168,11 +167,22 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if err != nil {
 		return err
 	}
-	d.orphans = restored.orphans
+	d.nextOID = restored.nextOID
 	if err := j.checkDivergedCommits(ctx, *d); err != nil {
 		return err
 	}
-	return cmp.Or(j.keepDivergedWAL(ctx, *d), j.checkDivergedHints(ctx, *d))
+	if err := j.keepDivergedWAL(ctx, *d); err != nil {
+		return err
+	}
+	return j.checkDivergedWAL(ctx, *d)
+}
+
+// checkDivergedWAL asks for a base backup if pg_rewind would not undo all effects of the WAL that it discards.
+func (j *job) checkDivergedWAL(ctx context.Context, d divergence) error {
+	if err := j.checkDivergedMoves(ctx, d); err != nil {
+		return err
+	}
+	return j.checkDivergedHints(ctx, d)
 }
 
 // checkTablespacesAllowRewind creates the tablespace directories that the server lacks, and fails if pg_rewind would harm other data.
@@ -196,7 +206,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence, replay *replayCheck
 	if err := j.beginRewind(); err != nil {
 		return err
 	}
-	hidden, err := hideOrphans(d.orphans)
+	hidden, err := hideOrphans(j.listOrphanedFiles(d.nextOID)) // crash recovery may have added some
 	if err != nil {
 		return cannotRewind(err)
 	}
