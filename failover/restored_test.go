@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -403,5 +404,69 @@ func TestOldLeaderIsNotRestoredAfterARequestThatMayHavePromoted(t *testing.T) {
 		if s := in.planPromotion(); (s.Do == Decide) != (requested == 0) {
 			t.Errorf("request to run %d: %v (%s)", requested, s.Do, s.Why)
 		}
+	}
+}
+
+func TestRestoredLeaderIsReplacedIfItWasWatched(t *testing.T) {
+	for watched, want := range map[bool]string{true: "n2:5432", false: ""} {
+		w := newWorldWithStaleFollower(t)
+		w.advance(time.Second)
+		leader := w.servers[0]
+		leader.received, leader.replayed, leader.commits, leader.running = 1000, 1000, nil, false
+		if !watched {
+			w.replaceCoordinator()
+			w.checkServers()
+		}
+		w.advance(2 * time.Second)
+		if w.runUntilStable(); w.decree.Leader != want {
+			t.Errorf("watched %v: leader %q\n%s", watched, w.decree.Leader, strings.Join(w.log, "\n"))
+		}
+	}
+}
+
+// A restored server inherits the timeline and the receive LSN that were seen at its address.
+func TestRememberedPositionOfARestoredServerIsNotTrusted(t *testing.T) {
+	for name, c := range map[string]struct {
+		unread             bool
+		received, replayed lsn.LSN
+		usable             bool
+	}{
+		"it has replayed everything":     {true, 9000, 9000, true},
+		"it lacks a partial record":      {true, 8192, 8000, true},
+		"it lacks a whole record":        {true, 9000, 8900, false},
+		"it lacks much of a segment":     {true, 16 << 20, 8000, false},
+		"it ends where its timeline did": {false, 5000, 5000, true},
+		"it ends before its timeline":    {false, 4000, 4000, false},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.MaxLost, in.Nodes[0].History = 1<<20, lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: 5000}}}
+		n := &in.Nodes[1]
+		n.Unread, n.Received, n.Replayed, n.Refused = c.unread, c.received, c.replayed, map[Do]string{StopReceiver: "denied"}
+		if in.hasUsableWAL(n) != c.usable {
+			t.Errorf("%s: want usable = %v", name, c.usable)
+		}
+	}
+}
+
+func TestBackupInRecoveryIsNoKnownServer(t *testing.T) {
+	for _, streaming := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		in := w.buildInput()
+		in.Nodes[2].Identity, in.Nodes[2].Streaming = Identity{Run: 4242}, streaming
+		if in.Stored, _ = in.planStoredSyncUpdate(); in.Stored == nil || in.isKnownServer(&in.Nodes[2]) != streaming {
+			t.Errorf("streaming %v: stored %+v", streaming, in.Stored)
+		}
+	}
+}
+
+func TestFollowerWithARecoveryTargetIsNotPromoted(t *testing.T) {
+	for _, hasTarget := range []bool{false, true} {
+		w := newWorldWithStaleFollower(t)
+		w.injectBug = func(in *Input) { in.Nodes[1].HasTarget = hasTarget }
+		w.servers[0].up = false
+		w.advance(w.settings.Timeout)
+		w.runAndExpectLeader(map[bool]string{false: "n2:5432", true: "n3:5432"}[hasTarget])
 	}
 }

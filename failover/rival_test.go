@@ -157,23 +157,6 @@ func TestRestartedRivalIsOfferedUnlessAFollowerHasMore(t *testing.T) {
 	}
 }
 
-func TestRestoredLeaderIsReplacedIfItWasWatched(t *testing.T) {
-	for watched, want := range map[bool]string{true: "n2:5432", false: ""} {
-		w := newWorldWithStaleFollower(t)
-		w.advance(time.Second)
-		leader := w.servers[0]
-		leader.received, leader.replayed, leader.commits, leader.running = 1000, 1000, nil, false
-		if !watched {
-			w.replaceCoordinator()
-			w.checkServers()
-		}
-		w.advance(2 * time.Second)
-		if w.runUntilStable(); w.decree.Leader != want {
-			t.Errorf("watched %v: leader %q\n%s", watched, w.decree.Leader, strings.Join(w.log, "\n"))
-		}
-	}
-}
-
 func TestFailoverDoesNotWaitForADivergedFollower(t *testing.T) {
 	in := newAgentInput()
 	in.setChange(Failover, Fence, "")
@@ -414,16 +397,6 @@ func TestLeaderWithARefusedAgentIsPromotedInAWindow(t *testing.T) {
 	}
 }
 
-func TestFollowerWithARecoveryTargetIsNotPromoted(t *testing.T) {
-	for _, hasTarget := range []bool{false, true} {
-		w := newWorldWithStaleFollower(t)
-		w.injectBug = func(in *Input) { in.Nodes[1].HasTarget = hasTarget }
-		w.servers[0].up = false
-		w.advance(w.settings.Timeout)
-		w.runAndExpectLeader(map[bool]string{false: "n2:5432", true: "n3:5432"}[hasTarget])
-	}
-}
-
 // A proxy that has just started knows little about the leader, which is no reason to leave it.
 func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -496,31 +469,6 @@ func TestFailedTargetIsWithdrawnForAServerThatHasJustStarted(t *testing.T) {
 	}
 }
 
-// A restored server inherits the timeline and the receive LSN that were seen at its address.
-func TestRememberedPositionOfARestoredServerIsNotTrusted(t *testing.T) {
-	for name, c := range map[string]struct {
-		unread             bool
-		received, replayed lsn.LSN
-		usable             bool
-	}{
-		"it has replayed everything":     {true, 9000, 9000, true},
-		"it lacks a partial record":      {true, 8192, 8000, true},
-		"it lacks a whole record":        {true, 9000, 8900, false},
-		"it lacks much of a segment":     {true, 16 << 20, 8000, false},
-		"it ends where its timeline did": {false, 5000, 5000, true},
-		"it ends before its timeline":    {false, 4000, 4000, false},
-	} {
-		in := newAgentInput()
-		in.setChange(Failover, Fence, "")
-		in.MaxLost, in.Nodes[0].History = 1<<20, lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: 5000}}}
-		n := &in.Nodes[1]
-		n.Unread, n.Received, n.Replayed, n.Refused = c.unread, c.received, c.replayed, map[Do]string{StopReceiver: "denied"}
-		if in.hasUsableWAL(n) != c.usable {
-			t.Errorf("%s: want usable = %v", name, c.usable)
-		}
-	}
-}
-
 func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
 	for _, foreign := range []bool{false, true} {
 		in := newAgentInput()
@@ -563,18 +511,6 @@ func TestRivalThatBranchedBeyondTheLeadersWALIsNotAdopted(t *testing.T) {
 		in.Decree.Change = in.newLeaderChange(Failover, "")
 		if why := in.explainUnadoptable(&in.Nodes[2]); strings.Contains(why, "descends from a copy") != (beyond > 0) || beyond == 0 && why != "" {
 			t.Errorf("%d bytes beyond: %q", beyond, why)
-		}
-	}
-}
-
-func TestBackupInRecoveryIsNoKnownServer(t *testing.T) {
-	for _, streaming := range []bool{false, true} {
-		w := newWorld(t, 3, 3)
-		w.runUntilStable()
-		in := w.buildInput()
-		in.Nodes[2].Identity, in.Nodes[2].Streaming = Identity{Run: 4242}, streaming
-		if in.Stored, _ = in.planStoredSyncUpdate(); in.Stored == nil || in.isKnownServer(&in.Nodes[2]) != streaming {
-			t.Errorf("streaming %v: stored %+v", streaming, in.Stored)
 		}
 	}
 }
