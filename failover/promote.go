@@ -38,7 +38,7 @@ func (in *Input) planPromotion() Step {
 		return in.restoreOldLeader(c.Old + " has restarted as the leader of its timeline")
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && (in.isOldLeaderBack() || in.canUndoShutdown()):
+	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && (in.isOldLeaderBack() || in.canOldLeaderResume()):
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
@@ -61,6 +61,15 @@ func (in *Input) planPromotion() Step {
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until its agent expects the promotion"}
 	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
+}
+
+// canOldLeaderResume reports whether the former leader runs as a follower with all its WAL, and its agent would
+// start it as the leader. It is recorded as the leader first, so that a late promotion cannot discard its new commits.
+func (in *Input) canOldLeaderResume() bool {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	return in.isFollowerSinceChange(old) && old.wouldResume == c.Timeline && old.Timeline == c.Timeline &&
+		old.Replayed >= max(c.Position, c.End) && !in.hasConflictingHistory(old) && !in.holdsRestoreAgainst(old)
 }
 
 // adviseOnBlockedPromotion returns the remedy for a Step of planPromotion that is blocked.
