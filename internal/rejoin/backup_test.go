@@ -148,7 +148,7 @@ func TestServerWithoutChecksumsIsNotRewoundToALeaderWithThem(t *testing.T) {
 	})
 	s.diverge()
 	must(t, s.newRejoin().Follow(soon(t), ""))
-	if got := query(t, s.node, "SELECT count(*) FROM shared"); got != "1" || !strings.Contains(s.log.String(), "only the leader has data checksums") {
+	if got := query(t, s.node, "SELECT count(*) FROM shared"); got != "1" || !strings.Contains(s.log.String(), "lack the leader's data checksums") {
 		t.Errorf("the table has %s rows:\n%s", got, &s.log)
 	}
 }

@@ -208,7 +208,7 @@ func (r *Rejoin) CheckSource(ctx context.Context) error {
 	return s.checkMayFlush(ctx)
 }
 
-// checkMayFlush fails if the role may not call pgops.ForceFlush. A rejoin needs that to start the server, and an agent for its proof.
+// checkMayFlush fails if the role may not call pgops.ForceFlush. An agent needs that for its proof.
 func (s *leaderConn) checkMayFlush(ctx context.Context) error {
 	var missing string
 	err := s.conn.QueryRow(ctx, `SELECT COALESCE(min(oid::regprocedure::text), '') FROM pg_proc

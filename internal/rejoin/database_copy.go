@@ -86,10 +86,11 @@ func (c *replayCheck) readLocalWAL(ctx context.Context, j *job, h history) error
 // checkLeadersWAL continues the check up to the present end of the leader's WAL. It asks for a base backup
 // if that WAL would damage the server, or if neither the leader nor the archive has all of it.
 func (j *job) checkLeadersWAL(ctx context.Context, c *replayCheck) error {
-	var end uint64
-	if err := j.leader.conn.QueryRow(ctx, "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint").Scan(&end); err != nil {
+	flushed, err := j.leader.queryFlushLSN(ctx)
+	if err != nil {
 		return err
 	}
+	end := uint64(flushed)
 	const readSize = 16 << 20 // the leader may be far away
 	var start uint64
 	var chunk []byte

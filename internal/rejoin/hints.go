@@ -31,6 +31,8 @@ type hintCheck struct {
 	checkpoint walRecord
 	nextXID    uint32 // a transaction before it is old: it may have changed pages before the checkpoint
 
+	lacksImages bool // full_page_writes was off, so replay does not restore the pages that changed during the checkpoint
+
 	allOldEnded bool // before the branch point
 	// deleters are the transactions that have deleted or replaced a row version, and have not ended before the branch point.
 	// A subtransaction stays there.
@@ -44,6 +46,7 @@ type hintCheck struct {
 }
 
 func (c *hintCheck) visit(r walRecord) {
+	c.lacksImages = c.lacksImages || r.mayLackPageImages()
 	if r.deletesRowVersion() {
 		c.deleters[r.xid] = true
 	}
@@ -84,6 +87,8 @@ func (c *hintCheck) problem(ownWAL lsn.LSN) error {
 	// A promotion aborts the running transactions without a record.
 	abortsOld := c.history.current() != c.commonTimeline && !c.checkpoint.isShutdownCheckpoint()
 	switch {
+	case c.lacksImages:
+		return errors.New("full_page_writes has been off since the last common checkpoint began")
 	case c.checkpoint.start >= ownWAL && !c.restarts && !c.unlogged: // the server has written all pages in it, and logged each later hint
 	case (c.endsOld || abortsOld) && !c.allOldEnded:
 		return errors.New("a transaction that may be older than the last common checkpoint may have another outcome on the server than on the leader")

@@ -159,6 +159,20 @@ func TestFollowerOfAMistakenPromotionIsCopied(t *testing.T) {
 	u.rejoin(u.newRejoin(n, leader), n, leader, hasOtherOutcome)
 }
 
+func TestLeaderWithoutPageImagesIsCopied(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, errors.Join(old.Set(soon(t), "full_page_writes", "off"), old.Restart(soon(t))))
+	query(t, old, "CHECKPOINT")
+	must(t, old.Set(soon(t), "full_page_writes", "on"))
+	u.insert(old, "shared")
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	u.insert(old, "lost")
+	u.rejoin(u.newRejoin(old, leader), old, leader, "full_page_writes has been off")
+}
+
 func TestOnlyALostDeletionCanLeaveADeadIndexEntry(t *testing.T) {
 	deletion := func(xid uint32) walRecord { return walRecord{resourceManager: 10, kind: 0x10, xid: xid} }
 	commit := func(xid uint32) walRecord { return walRecord{resourceManager: 1, xid: xid} }
@@ -173,6 +187,7 @@ func TestOnlyALostDeletionCanLeaveADeadIndexEntry(t *testing.T) {
 		"a shared subtransaction":  {[]walRecord{deletion(11), commit(10)}, []walRecord{commit(12)}, true, false},
 		"no commit":                {nil, []walRecord{deletion(10)}, true, false},
 		"no promotion":             {nil, []walRecord{deletion(10), commit(10)}, false, false},
+		"full_page_writes changed": {[]walRecord{{kind: 0x80}}, nil, false, true},
 		"wal_log_hints came later": {nil, []walRecord{deletion(10), commit(10), settings}, false, true},
 	} {
 		c := &hintCheck{nextXID: 10, deleters: map[uint32]bool{}, oldestCommit: math.MaxInt32}

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // leaderConn is the connection to the leader that the server will follow.
@@ -62,6 +63,12 @@ func (s *leaderConn) close() {
 		}
 	}
 	pgops.CloseConn(s.conn)
+}
+
+func (s *leaderConn) queryFlushLSN(ctx context.Context) (lsn.LSN, error) {
+	var end uint64
+	err := s.conn.QueryRow(ctx, "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint").Scan(&end)
+	return lsn.LSN(end), err
 }
 
 var errSourceIsFollower = errors.New("the source server is a follower")

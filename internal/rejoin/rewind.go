@@ -123,7 +123,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 		return cannotRewind(fmt.Errorf("the server and the leader each started a timeline %d", d.control.timeline()))
 	}
 	if j.leader.checksums && !d.control.hasChecksums() { // pg_rewind copies the leader's control file
-		return cannotRewind(errors.New("only the leader has data checksums, so this server's pages would count as corrupt"))
+		return cannotRewind(errors.New("a rewind would make this server's pages count as corrupt, because they lack the leader's data checksums"))
 	}
 	if err := j.checkTablespacesAllowRewind(ctx, d.nextOID); err != nil {
 		return err

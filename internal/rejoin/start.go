@@ -14,14 +14,17 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // startAndAwaitStreaming starts the server and waits until it has received the leader's current
 // WAL.
 func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error {
-	end, err := pgops.ForceFlush(ctx, j.leader.conn) // gives the server some WAL to receive
+	end, err := j.leader.findWALToReceive(ctx)
 	if err != nil {
 		return err
 	}
@@ -49,7 +52,7 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 				if lost, err := j.leader.renewLostSlot(ctx); err != nil { // the server's attempt to stream may hold it for a moment
 					j.Log.Warn("could not check or recreate the replication slot", "error", err)
 				} else if lost { // the new slot's LSN must not pass for one that the server has received
-					end, err = pgops.ForceFlush(ctx, j.leader.conn)
+					end, err = j.leader.findWALToReceive(ctx)
 					return false, progress{segments: replayed()}, err
 				}
 			}
@@ -67,6 +70,16 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 		}
 	}
 	return fmt.Errorf("the server is not streaming from the leader: %w", err)
+}
+
+// findWALToReceive returns the end of a new WAL record. If the role may not write one, the end of the leader's WAL must do,
+// because the server is stopped already and synchronous commits may wait for it.
+func (s *leaderConn) findWALToReceive(ctx context.Context) (lsn.LSN, error) {
+	end, err := pgops.ForceFlush(ctx, s.conn)
+	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == sqlstate.InsufficientPrivilege {
+		return s.queryFlushLSN(ctx)
+	}
+	return end, err
 }
 
 // startServer starts the server with the given command-line options, or else its previous ones, and

@@ -512,8 +512,9 @@ func TestSourceCheckNeedsThePrivilegeToFlush(t *testing.T) {
 	if !errors.Is(err, ErrPrivileges) {
 		t.Fatalf("got %v", err)
 	}
+	must(t, r.Follow(soon(t), "")) // only an agent needs the privilege
+	must(t, mustValue(r.findDataDir()).stop(soon(t)))
 	_, grant, _ := strings.Cut(err.Error(), ": run ")
 	query(t, leader, grant)
-	must(t, r.Follow(soon(t), ""))
-	must(t, mustValue(r.findDataDir()).stop(soon(t)))
+	must(t, r.CheckSource(soon(t)))
 }

@@ -105,6 +105,11 @@ func (r walRecord) showsNoTransactionBefore(xid uint32) bool {
 // changesSettings reports whether the record announces new values of the settings that the control file stores.
 func (r walRecord) changesSettings() bool { return r.resourceManager == 0 && r.kind == 0x60 }
 
+// mayLackPageImages reports whether the record changes full_page_writes, or is a checkpoint that began with it off.
+func (r walRecord) mayLackPageImages() bool {
+	return r.resourceManager == 0 && r.kind == 0x80 || r.isCheckpoint() && r.prefix[r.mainDataOffset()+16] == 0
+}
+
 // deletesRowVersion reports whether the record is a DELETE, or an UPDATE that needs new index entries.
 func (r walRecord) deletesRowVersion() bool {
 	return r.resourceManager == 10 && (r.kind&0x70 == 0x10 || r.kind&0x70 == 0x20)
