@@ -149,7 +149,7 @@ func (w *sqlClassifier) readSet() {
 	case name == "transaction_isolation", name == "transaction_read_only", name == "transaction_deferrable":
 		w.class.Reason = ReasonTransaction
 	case name == "" && ok: // SESSION CHARACTERISTICS
-		w.class.Sets = characteristicSettings
+		w.readCharacteristics()
 	case !w.class.Local || !ok:
 		w.recordSettingChange(name)
 		if w.acceptDefaultValue() {
@@ -157,6 +157,21 @@ func (w *sqlClassifier) readSet() {
 		}
 	case w.acceptDefaultValue():
 		w.class.Resets = resetOf(name)
+	}
+}
+
+// readCharacteristics records only the settings that SET SESSION CHARACTERISTICS names. A session would
+// otherwise keep the server's present values of the others.
+func (w *sqlClassifier) readCharacteristics() {
+	for ; !w.atEnd(); w.advance() {
+		switch {
+		case w.currentTokenIsOneOf("isolation"):
+			w.recordSettingChange("default_transaction_isolation")
+		case w.currentTokenIsOneOf("only", "write"):
+			w.recordSettingChange("default_transaction_read_only")
+		case w.currentTokenIsOneOf("deferrable"):
+			w.recordSettingChange("default_transaction_deferrable")
+		}
 	}
 }
 

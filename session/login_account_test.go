@@ -297,10 +297,12 @@ func TestRequestThatChangesASettingKeepsNoReadOnlyDefault(t *testing.T) {
 		execOnNode(t, leader, "alter system set default_transaction_read_only = "+value, "select pg_reload_conf()")
 		eventually(t, "the server has reloaded", func() bool { return dialRaw(t, leader.Addr(), nil).queryValue(readOnlyOnLeader) == value })
 	}
-	const failingSet = "set work_mem = 'much'"
-	for _, sql := range []string{"set work_mem = '5MB'", "select set_config('work_mem', '5MB', false)", "do 'begin set work_mem = 5120; end'", failingSet} {
+	for _, sql := range []string{
+		"set work_mem = '5MB'", "select set_config('work_mem', '5MB', false)", "do 'begin set work_mem = 5120; end'",
+		"set work_mem = 'much'", "set session characteristics as transaction isolation level read committed, not deferrable",
+	} {
 		client, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-		if sql == failingSet {
+		if !strings.Contains(sql, "5") {
 			client.exchange(query("set work_mem = '5MB'"))
 		}
 		client.queryValue(readOnlyOnLeader)
