@@ -229,9 +229,13 @@ func TestMissingPrivileges(t *testing.T) {
 		s := w.Status()
 		return s.Forecast.Blocked && strings.Contains(s.Forecast.Remedy, "GRANT EXECUTE ON FUNCTION pg_promote") && len(s.Concerns) == 1
 	})
-	if err := w.Switchover(soon(t), ""); err == nil || !strings.Contains(err.Error(), "failover.user cannot promote") {
+	const onFlush = `DO $$BEGIN EXECUTE (SELECT format('%s', min(oid)::regprocedure) FROM pg_proc WHERE proname = 'pg_logical_emit_message'); END$$`
+	w.exec(0, fmt.Sprintf(onFlush, "REVOKE EXECUTE ON FUNCTION %s FROM PUBLIC"))
+	err := w.Switchover(soon(t), "")
+	if err == nil || !strings.Contains(err.Error(), "failover.user cannot promote") || !strings.Contains(err.Error(), "failover.user cannot flush") {
 		t.Errorf("the switchover was not refused in advance: %v", err)
 	}
+	w.exec(0, fmt.Sprintf(onFlush, "GRANT EXECUTE ON FUNCTION %s TO failover"))
 	must(t, w.nodes[0].Kill())
 	w.awaitBlocked("permission denied for function pg_promote")
 	must(t, w.nodes[0].Start(soon(t)))

@@ -48,7 +48,7 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 		if err := errors.Join(r.checkReadOnlyLogin(ctx, leader), r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, needsNames)); err != nil {
 			return err
 		}
-		if err := r.checkMayPromote(ctx, target); err != nil {
+		if err := errors.Join(r.checkMayFlush(ctx, leader), r.checkMayPromote(ctx, target)); err != nil {
 			return err
 		}
 		if in.Sync && names != "" {
@@ -169,6 +169,21 @@ func (r *Runner) checkMayPromote(ctx context.Context, target *Node) error {
 	}
 	if why := missing[PromoteNode]; why != "" {
 		return fmt.Errorf("failover.user cannot promote %s: %s", target.Address, why)
+	}
+	return nil
+}
+
+// checkMayFlush fails if the role could not find the end of the leader's WAL, which it does only while clients wait.
+func (r *Runner) checkMayFlush(ctx context.Context, leader *Node) error {
+	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
+	defer cancel()
+	var grant string
+	_ = r.withConn(ctx, leader.Address, func(conn *pgx.Conn) (err error) { // checkAppliesSettings judges other errors
+		grant, err = pgops.FindMissingFlushGrant(ctx, conn)
+		return err
+	})
+	if grant != "" {
+		return fmt.Errorf("failover.user cannot flush the WAL of %s: run %s there", leader.Address, grant)
 	}
 	return nil
 }

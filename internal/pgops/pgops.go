@@ -4,10 +4,13 @@ package pgops
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -46,6 +49,23 @@ func ForceFlush(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
 		return err
 	})
 	return end, err
+}
+
+// FindMissingFlushGrant returns the GRANT without which ForceFlush fails, or "". It also returns "" if the role may not read pg_proc.
+func FindMissingFlushGrant(ctx context.Context, conn *pgx.Conn) (grant string, err error) {
+	err = conn.QueryRow(ctx, `SELECT COALESCE('GRANT EXECUTE ON FUNCTION ' || min(oid::regprocedure::text) || ' TO ' || quote_ident(current_user), '')
+ FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace AND proname = 'pg_logical_emit_message'
+ AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')`).Scan(&grant)
+	if IsPermissionDenied(err) {
+		return "", nil
+	}
+	return grant, err
+}
+
+// IsPermissionDenied reports whether the server has refused a statement for lack of a privilege.
+func IsPermissionDenied(err error) bool {
+	refused, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && refused.Code == sqlstate.InsufficientPrivilege
 }
 
 // Checkpoint runs a fast checkpoint on a leader and waits for its end. If the role may not run

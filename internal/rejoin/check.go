@@ -15,10 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // minFreeSpace is the room that a rejoin needs in any case, for the WAL that it keeps.
@@ -205,19 +202,9 @@ func (r *Rejoin) CheckSource(ctx context.Context) error {
 	if err := s.checkWithLibpq(ctx); err != nil {
 		return cmp.Or(s.conn.Ping(ctx), err) // the server may have gone away
 	}
-	return s.checkMayFlush(ctx)
-}
-
-// checkMayFlush fails if the role may not call pgops.ForceFlush. An agent needs that for its proof.
-func (s *leaderConn) checkMayFlush(ctx context.Context) error {
-	var missing string
-	err := s.conn.QueryRow(ctx, `SELECT COALESCE(min(oid::regprocedure::text), '') FROM pg_proc
- WHERE pronamespace = 'pg_catalog'::regnamespace AND proname = 'pg_logical_emit_message'
- AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')`).Scan(&missing)
-	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == sqlstate.InsufficientPrivilege {
-		return nil // a rejoin does not read pg_proc
-	} else if missing != "" {
-		return fmt.Errorf("%w: run GRANT EXECUTE ON FUNCTION %s TO %s", ErrPrivileges, missing, s.conn.Config().User)
+	grant, err := pgops.FindMissingFlushGrant(ctx, s.conn) // an agent needs it for its proof
+	if grant != "" {
+		return fmt.Errorf("%w: run %s", ErrPrivileges, grant)
 	}
 	return err
 }

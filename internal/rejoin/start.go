@@ -14,10 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -76,7 +73,7 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 // because the server is stopped already and synchronous commits may wait for it.
 func (s *leaderConn) findWALToReceive(ctx context.Context) (lsn.LSN, error) {
 	end, err := pgops.ForceFlush(ctx, s.conn)
-	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == sqlstate.InsufficientPrivilege {
+	if pgops.IsPermissionDenied(err) {
 		return s.queryFlushLSN(ctx)
 	}
 	return end, err
