@@ -83,25 +83,34 @@ func (j *job) isRedundant() bool {
 }
 
 // makeRoom fails if a base backup does not fit. If space is short, it removes the old data directories
-// that would be pruned after the backup anyway, and then the server's own data, if that is allowed.
+// that would be pruned after the backup anyway, and then the server's own data, if that is allowed. It removes
+// nothing if that would not be enough.
 func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) error {
 	mayDelete := j.DeleteRedundant && j.isRedundant() || inside && j.Keep <= 0
 	if _, err := os.Stat(j.path("base")); j.interruptedRewind && errors.Is(err, os.ErrNotExist) {
 		mayDelete, j.mayHaveUniqueData, j.wasLeader = true, false, false // an earlier attempt has deleted the data
 	}
-	parent := filepath.Dir(j.data)
 	if inside && !mayDelete {
 		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
-	} else if inside {
-		parent = j.data
-	} else {
-		if j.checkDiskSpace(ctx, parent, spaces, nil) == nil {
+	}
+	parent := j.data
+	if !inside {
+		if parent = filepath.Dir(j.data); j.checkDiskSpace(ctx, parent, spaces, nil) == nil {
 			return nil
 		}
-		if err := j.pruneOldDataDirs(max(j.Keep-1, 0)); err != nil {
+		mayDelete = mayDelete && j.checkDestinations(spaces, false) == nil
+		keep := max(j.Keep-1, 0)
+		deleted, err := j.listPrunedPaths(keep)
+		if mayDelete {
+			deleted = append(deleted, j.listBulkyPaths()...)
+		}
+		if err := cmp.Or(err, j.checkDiskSpace(ctx, parent, spaces, deleted)); err != nil {
 			return err
 		}
-		if err := j.checkDiskSpace(ctx, parent, spaces, nil); err == nil || !mayDelete || j.checkDestinations(spaces, false) != nil {
+		if err := j.pruneOldDataDirs(keep); err != nil {
+			return err
+		}
+		if err := j.checkDiskSpace(ctx, parent, spaces, nil); err == nil || !mayDelete {
 			return err
 		}
 	}

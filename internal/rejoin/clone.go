@@ -76,6 +76,22 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 
 var errCopyRequested = errors.New("a new copy was requested")
 
+// noDelay stands for a recovery_min_apply_delay of 0, which a rejoin would take for a failover's leftover, and remove.
+const noDelay = "0s"
+
+// repeatZeroDelay returns a line that keeps the given postgresql.auto.conf overriding an apply delay, if it does so.
+func repeatZeroDelay(path string) (line string) {
+	conf, _ := os.ReadFile(path) // the caller writes to it
+	for l := range strings.Lines(string(conf)) {
+		if m := settingLine.FindStringSubmatch(l); m != nil && strings.EqualFold(m[1], "recovery_min_apply_delay") {
+			if line = ""; m[2] == "0" { // the last one counts
+				line = formatSetting(m[1], noDelay)
+			}
+		}
+	}
+	return line
+}
+
 // formatSettings returns the lines that make the leader's configuration the new server's.
 func (o CloneOptions) formatSettings() (lines string, err error) {
 	if !serverName.MatchString(o.Name) {
@@ -87,7 +103,7 @@ func (o CloneOptions) formatSettings() (lines string, err error) {
 			return "", fmt.Errorf("invalid setting %q: expected NAME=VALUE", pair)
 		}
 		if strings.EqualFold(m[1], "recovery_min_apply_delay") && m[2] == "0" {
-			m[2] = "0s" // a rejoin takes a plain 0 for a failover's leftover, and removes it
+			m[2] = noDelay
 		}
 		lines += formatSetting(m[1], m[2])
 	}
@@ -150,7 +166,8 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		err = os.Chmod(h.data, 0o750)
 	}
 	if err == nil {
-		err = h.appendToFile(filepath.Join(newDir, autoConf), settings+formatSetting("primary_slot_name", r.Slot))
+		conf := filepath.Join(newDir, autoConf)
+		err = h.appendToFile(conf, repeatZeroDelay(conf)+settings+formatSetting("primary_slot_name", r.Slot))
 	}
 	if err != nil {
 		return errors.Join(addCancelCause(ctx, err), os.RemoveAll(newDir))

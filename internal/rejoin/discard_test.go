@@ -359,6 +359,8 @@ func TestClone(t *testing.T) {
 		must(t, os.RemoveAll(filepath.Join(n.DataDir(), e.Name())))
 	}
 	must(t, os.Symlink(AgentGuardFile, filepath.Join(n.DataDir(), "standby.signal"))) // an agent has written it meanwhile
+	must(t, leader.Set(soon(t), "recovery_min_apply_delay", "0")) // the copy must not be delayed
+	must(t, (&localServer{Rejoin: r}).appendToFile(leader.DataDir()+"/postgresql.conf", "recovery_min_apply_delay = '1h'\n"))
 	var copied uint64
 	r.Progress = func(bytes, _ uint64) { copied = bytes }
 	must(t, r.Clone(soon(t), o))

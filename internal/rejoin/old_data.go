@@ -9,28 +9,47 @@ import (
 	"syscall"
 )
 
-// pruneOldDataDirs removes the replaced data directories, except for the given number of newest
-// ones. With the KeepAll option it removes nothing.
-func (j *job) pruneOldDataDirs(keep int) error {
+// listSurplusDataDirs returns the replaced data directories, except for the given number of newest ones, and those
+// in which a server runs. With the KeepAll option it returns none.
+func (j *job) listSurplusDataDirs(keep int) (all []string, err error) {
 	if j.KeepAll {
-		return nil
+		return nil, nil
 	}
 	entries, err := os.ReadDir(filepath.Dir(j.data))
-	if err != nil {
-		return err
-	}
-	var all []string
 	for _, e := range entries {
 		if base := filepath.Base(j.data); e.IsDir() && oldDataDirSuffix.ReplaceAllString(e.Name(), "") == base && e.Name() != base {
 			all = append(all, filepath.Join(filepath.Dir(j.data), e.Name()))
 		}
 	}
 	slices.Sort(all)
-	for _, old := range all[:max(len(all)-keep, 0)] {
+	return slices.DeleteFunc(all[:max(len(all)-keep, 0)], func(old string) bool { return (&localServer{data: old}).isRunning() }), err
+}
+
+// pruneOldDataDirs removes the directories that listSurplusDataDirs returns.
+func (j *job) pruneOldDataDirs(keep int) error {
+	surplus, err := j.listSurplusDataDirs(keep)
+	if err != nil {
+		return err
+	}
+	for _, old := range surplus {
 		j.Log.Warn("removing an old data directory", "directory", old)
 		err = errors.Join(err, j.removeOldDataDir(old))
 	}
 	return err
+}
+
+// listPrunedPaths returns the files and directories that pruneOldDataDirs would remove.
+func (j *job) listPrunedPaths(keep int) ([]string, error) {
+	surplus, err := j.listSurplusDataDirs(keep)
+	paths := slices.Clone(surplus)
+	for _, old := range surplus {
+		unshared, listErr := j.listUnsharedDirs(old)
+		err = errors.Join(err, listErr)
+		for _, dir := range unshared {
+			paths = append(paths, listServersEntries(dir, j.major)...)
+		}
+	}
+	return paths, err
 }
 
 // removeOldDataDir removes a replaced data directory, and the tablespace and WAL directories that
@@ -57,13 +76,20 @@ func (j *job) removeOldDataDir(old string) error {
 // removeServersEntries removes a server's files from a tablespace or WAL directory, which may also hold
 // newer base backups and other servers' files.
 func removeServersEntries(dir string, major int) (err error) {
+	for _, path := range listServersEntries(dir, major) {
+		err = errors.Join(err, os.RemoveAll(path))
+	}
+	return err
+}
+
+func listServersEntries(dir string, major int) (paths []string) {
 	entries, _ := os.ReadDir(dir) // it may no longer exist
 	for _, e := range entries {
 		if isServersEntry(e.Name(), major) {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+			paths = append(paths, filepath.Join(dir, e.Name()))
 		}
 	}
-	return err
+	return paths
 }
 
 // listUnsharedDirs returns the tablespace and WAL directories that only the given replaced data directory uses.

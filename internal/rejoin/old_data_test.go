@@ -1,6 +1,8 @@
 package rejoin
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -45,4 +47,29 @@ func TestMovedTablespaceLeavesTheTablespaceMap(t *testing.T) {
 	if got := string(mustValue(os.ReadFile(j.path("tablespace_map")))); got != "12 /b\n" {
 		t.Errorf("the map has %q", got)
 	}
+}
+
+func TestKeptDataDirIsRemovedOnlyIfThatMakesRoom(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	kept, tooMuch := n.DataDir()+".20200101T000000Z", 2*int64(mustValue(findFreeSpace(n.DataDir())))
+	must(t, errors.Join(leader.WriteFile("base/1/sparse", nil), os.Truncate(leader.DataDir()+"/base/1/sparse", tooMuch)))
+	must(t, errors.Join(os.Mkdir(kept, 0o700), os.WriteFile(kept+"/sparse", nil, 0o600)))
+	r := u.newRejoin(n, leader)
+	r.KeepAll, r.Keep = false, 1
+	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
+		for _, size := range []int64{0, tooMuch} {
+			must(t, os.Truncate(kept+"/sparse", size))
+			err := j.makeRoom(ctx, false, nil) // a sparse file frees nothing
+			if _, statErr := os.Stat(kept); err == nil || (statErr == nil) != (size == 0) {
+				t.Errorf("with %d bytes: %v; %v", size, err, statErr)
+			}
+		}
+		must(t, os.Rename(j.data, kept))
+		if surplus := mustValue(j.listSurplusDataDirs(0)); len(surplus) > 0 {
+			t.Errorf("a server runs in %v", surplus)
+		}
+		return os.Rename(kept, j.data)
+	}))
 }

@@ -276,7 +276,7 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	}
 	// With a new slot, a running follower would overwrite its last WAL segment before that is compared.
 	if j.reserveAfterStop = control.isFollower() && h.isRunning(); j.reserveAfterStop {
-		err = j.leader.checkFreeSlot(ctx)
+		err = j.leader.checkSlotIsPossible(ctx)
 	} else {
 		err = j.leader.reserveWAL(ctx)
 	}

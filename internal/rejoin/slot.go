@@ -69,13 +69,18 @@ func (s *leaderConn) dropSlot() error {
 	return err
 }
 
-// checkFreeSlot fails if the server needs a new replication slot and the leader has reached max_replication_slots.
-// A running server is then not stopped for a rejoin that would fail.
-func (s *leaderConn) checkFreeSlot(ctx context.Context) error {
-	var full bool
-	err := s.conn.QueryRow(ctx, `SELECT $1::text <> '' AND count(*) >= current_setting('max_replication_slots')::int
- FROM pg_replication_slots WHERE slot_name <> $1`, s.slot).Scan(&full)
-	if full {
+// checkSlotIsPossible fails if reserveWAL would. A running server is then not stopped for a rejoin that would fail.
+func (s *leaderConn) checkSlotIsPossible(ctx context.Context) error {
+	var full, logical bool
+	err := s.conn.QueryRow(ctx, `SELECT $1::text <> '' AND count(*) >= current_setting('max_replication_slots')::int,
+ EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND slot_type <> 'physical')
+ FROM pg_replication_slots WHERE slot_name <> $1`, s.slot).Scan(&full, &logical)
+	switch {
+	case notInSlot.MatchString(s.slot):
+		return fmt.Errorf("invalid replication slot name %q: use only lower-case letters, digits and underscores", s.slot)
+	case logical:
+		return fmt.Errorf("replication slot %s is not a physical slot", s.slot)
+	case full:
 		return fmt.Errorf("it has no room for replication slot %s: drop another, or raise max_replication_slots", s.slot)
 	}
 	return err

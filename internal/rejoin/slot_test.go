@@ -79,9 +79,11 @@ func TestFollowerIsNotStoppedIfTheLeaderHasNoFreeSlot(t *testing.T) {
 	query(t, s.leader, `SELECT count(pg_create_physical_replication_slot('other' || i))
  FROM generate_series((SELECT count(*) + 1 FROM pg_replication_slots), current_setting('max_replication_slots')::int) AS i`)
 	must(t, r.Follow(soon(t), "")) // it has its slot
-	r.Slot = "missing"
-	if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), "max_replication_slots") {
-		t.Errorf("got %v", err)
+	for slot, want := range map[string]string{"missing": "max_replication_slots", "db-3": "invalid replication slot name"} {
+		r.Slot = slot
+		if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v", slot, err)
+		}
 	}
 	if _, err := os.Stat(s.path("postmaster.pid")); err != nil {
 		t.Errorf("the server was stopped: %v", err)
