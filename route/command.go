@@ -149,7 +149,9 @@ func (w *sqlClassifier) readSet() {
 	case name == "transaction_isolation", name == "transaction_read_only", name == "transaction_deferrable":
 		w.class.Reason = ReasonTransaction
 	case name == "" && ok: // SESSION CHARACTERISTICS
-		w.readCharacteristics()
+		if !w.class.Local {
+			w.readCharacteristics()
+		}
 	case !w.class.Local || !ok:
 		w.recordSettingChange(name)
 		if w.acceptDefaultValue() {
