@@ -83,16 +83,18 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 
 func TestStoppedLeaderIsRestoredAfterARefusedPromotion(t *testing.T) {
 	for name, prepare := range map[string]func(in *Input, old, target *Node){
-		"restored":               func(*Input, *Node, *Node) {},
-		"the hook just failed":   func(in *Input, _, n *Node) { n.hook.promoteFailedAt = in.Now },
-		"the target is down":     func(_ *Input, _, n *Node) { n.Failed = "timeout" },
-		"it is down":             func(_ *Input, old, _ *Node) { old.Failed = "timeout" },
-		"it lacks WAL":           func(_ *Input, old, _ *Node) { old.Replayed-- },
-		"a later timeline":       func(_ *Input, old, _ *Node) { old.Timeline++ },
-		"its agent declines":     func(_ *Input, old, _ *Node) { old.wouldResume = 0 },
-		"restored in a failover": func(in *Input, _, _ *Node) { in.Decree.Change.Trigger = Failover },
-		"it had more WAL":        func(in *Input, _, _ *Node) { in.Decree.Change.End = 2001 },
-		"it is a backup":         func(in *Input, _, _ *Node) { in.Decree.Change.Restored = restoreSeen },
+		"restored":                         func(*Input, *Node, *Node) {},
+		"the hook just failed":             func(in *Input, _, n *Node) { n.hook.promoteFailedAt = in.Now },
+		"the target is down":               func(_ *Input, _, n *Node) { n.Failed = "timeout" },
+		"it is down":                       func(_ *Input, old, _ *Node) { old.Failed = "timeout" },
+		"it lacks WAL":                     func(_ *Input, old, _ *Node) { old.Replayed-- },
+		"a later timeline":                 func(_ *Input, old, _ *Node) { old.Timeline++ },
+		"its agent declines":               func(_ *Input, old, _ *Node) { old.wouldResume = 0 },
+		"restored in a failover":           func(in *Input, _, _ *Node) { in.Decree.Change.Trigger = Failover },
+		"restored before a partial record": func(in *Input, _, _ *Node) { in.Decree.Change.Position, in.Decree.Change.Complete = 8192, 2000 },
+		"it lacks a complete record":       func(in *Input, _, _ *Node) { in.Decree.Change.Position, in.Decree.Change.Complete = 8192, 2008 },
+		"it had more WAL":                  func(in *Input, _, _ *Node) { in.Decree.Change.End = 2001 },
+		"it is a backup":                   func(in *Input, _, _ *Node) { in.Decree.Change.Restored = restoreSeen },
 	} {
 		in := newAgentInput()
 		in.setChange(Switchover, Promotion, "n2:5432")

@@ -68,17 +68,24 @@ func (in *Input) planPromotion() Step {
 func (in *Input) canOldLeaderResume() bool {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
+	end := max(c.Position, c.End)
+	if !isRecordEnd(end) && c.Complete != 0 {
+		end = c.Complete // replay never reaches the end of a partial record, but the agent checks that it is there
+	}
 	return in.isFollowerSinceChange(old) && old.wouldResume == c.Timeline && old.Timeline == c.Timeline &&
-		old.Replayed >= max(c.Position, c.End) && !in.hasConflictingHistory(old) && !in.holdsRestoreAgainst(old)
+		old.Replayed >= end && !in.hasConflictingHistory(old) && !in.holdsRestoreAgainst(old)
 }
 
 // adviseOnBlockedPromotion returns the remedy for a Step of planPromotion that is blocked.
 func (in *Input) adviseOnBlockedPromotion() string {
 	c := in.Decree.Change
 	n := in.nodeAt(c.Target)
+	if rival := in.findPromotedRival(); rival != nil && n != nil && n.isReachable() && n.Follower {
+		return fmt.Sprintf("%s was promoted, so do not promote another server: stop it, or run lsnproxy server adopt %[1]s", rival.Address)
+	}
 	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 		if n != nil && n.Follower {
-			grants = append(grants, "if no server accepts writes, first run SELECT pg_promote() on "+c.Target+" as a superuser")
+			grants = append(grants, "if no server accepts writes, and the former leader stays down, first run SELECT pg_promote() on "+c.Target+" as a superuser")
 		}
 		return strings.Join(grants, "; ")
 	}

@@ -71,6 +71,32 @@ func TestRival(t *testing.T) {
 	}
 }
 
+func TestRivalIsAdoptedInPlaceOfATargetThatRefuses(t *testing.T) {
+	for _, newCoordinator := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.checkServers()
+		w.servers[0].up = false
+		for _, s := range w.servers {
+			s.refuses[PromoteNode] = "permission denied"
+		}
+		w.advance(time.Minute)
+		w.runUntilStable()
+		other := w.servers[1]
+		if w.decree.Change.Target == other.address {
+			other = w.servers[2]
+		}
+		if newCoordinator { // it cannot rule out that the target was asked
+			w.replaceCoordinator()
+		}
+		w.promoteByHand(other)
+		last := w.runUntilStable()
+		advice := new(w.buildInput()).adviseOnBlockedStep(last)
+		if adopted := w.decree.Leader == other.address; adopted == newCoordinator || !adopted && !strings.Contains(advice, "server adopt "+other.address) {
+			t.Errorf("new coordinator: %v; leader %q; last %+v; advice %q", newCoordinator, w.decree.Leader, last, advice)
+		}
+	}
+}
+
 // Its agent reports the promoted server as a rival, which says nothing about the WAL that it had before.
 func TestOnlyCopyOfSynchronousCommitsIsAdopted(t *testing.T) {
 	for _, agent := range []bool{false, true} {

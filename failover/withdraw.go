@@ -50,7 +50,7 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 		return Step{}, false
 	}
 	c := in.Decree.Change
-	hasAlternative := slices.ContainsFunc(in.Nodes, func(n Node) bool {
+	hasAlternative := in.findPromotedRival() != nil || slices.ContainsFunc(in.Nodes, func(n Node) bool {
 		n.Unread = false // a server without primary_conninfo stays so until a new choice detaches it
 		return n.Address != target.Address && in.isPromotable(&n)
 	})
