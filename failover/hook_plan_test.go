@@ -81,20 +81,16 @@ func TestFailedPromoteHookGetsTimeToTakeEffect(t *testing.T) {
 	}
 }
 
-func TestStoppedLeaderIsRestoredAfterARefusedPromotion(t *testing.T) {
+func TestShutDownLeaderIsRestoredAfterAFailedPromoteHook(t *testing.T) {
 	for name, prepare := range map[string]func(in *Input, old, target *Node){
-		"restored":                         func(*Input, *Node, *Node) {},
-		"the hook just failed":             func(in *Input, _, n *Node) { n.hook.promoteFailedAt = in.Now },
-		"the target is down":               func(_ *Input, _, n *Node) { n.Failed = "timeout" },
-		"it is down":                       func(_ *Input, old, _ *Node) { old.Failed = "timeout" },
-		"it lacks WAL":                     func(_ *Input, old, _ *Node) { old.Replayed-- },
-		"a later timeline":                 func(_ *Input, old, _ *Node) { old.Timeline++ },
-		"its agent declines":               func(_ *Input, old, _ *Node) { old.wouldResume = 0 },
-		"restored in a failover":           func(in *Input, _, _ *Node) { in.Decree.Change.Trigger = Failover },
-		"restored before a partial record": func(in *Input, _, _ *Node) { in.Decree.Change.Position, in.Decree.Change.Complete = 8192, 2000 },
-		"it lacks a complete record":       func(in *Input, _, _ *Node) { in.Decree.Change.Position, in.Decree.Change.Complete = 8192, 2008 },
-		"it had more WAL":                  func(in *Input, _, _ *Node) { in.Decree.Change.End = 2001 },
-		"it is a backup":                   func(in *Input, _, _ *Node) { in.Decree.Change.Restored = restoreSeen },
+		"restored":             func(*Input, *Node, *Node) {},
+		"the hook just failed": func(in *Input, _, n *Node) { n.hook.promoteFailedAt = in.Now },
+		"the target is down":   func(_ *Input, _, n *Node) { n.Failed = "timeout" },
+		"it is down":           func(_ *Input, old, _ *Node) { old.Failed = "timeout" },
+		"it lacks WAL":         func(_ *Input, old, _ *Node) { old.Replayed-- },
+		"a later timeline":     func(_ *Input, old, _ *Node) { old.Timeline++ },
+		"its agent declines":   func(_ *Input, old, _ *Node) { old.wouldResume = 0 },
+		"a failover":           func(in *Input, _, _ *Node) { in.Decree.Change.Trigger = Failover },
 	} {
 		in := newAgentInput()
 		in.setChange(Switchover, Promotion, "n2:5432")
@@ -103,7 +99,7 @@ func TestStoppedLeaderIsRestoredAfterARefusedPromotion(t *testing.T) {
 		old.Follower, old.Replayed, old.wouldResume = true, 2000, 2
 		target.Refused, target.hook.promoteFailedAt = map[Do]string{PromoteNode: "the hook failed"}, in.Now-topology.Instant(failedHookGrace)
 		prepare(in, old, target)
-		if s := in.planPromotion(); (s.Decree.Leader == old.Address) != strings.HasPrefix(name, "restored") {
+		if s := in.planPromotion(); (s.Decree.Leader == old.Address) != (name == "restored") {
 			t.Errorf("%s: %+v", name, s)
 		}
 		if in.buildAgentResponse(old, agentproto.Request{Resume: 2}, 0).Resume != 0 {

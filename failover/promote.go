@@ -38,7 +38,7 @@ func (in *Input) planPromotion() Step {
 		return in.restoreOldLeader(c.Old + " has restarted as the leader of its timeline")
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && (in.isOldLeaderBack() || in.canOldLeaderResume()):
+	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && (in.isOldLeaderBack() || in.canUndoShutdown()):
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
@@ -63,19 +63,6 @@ func (in *Input) planPromotion() Step {
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
 }
 
-// canOldLeaderResume reports whether the former leader runs as a follower with all its WAL, and its agent would
-// start it as the leader. It is recorded as the leader first, so that a late promotion cannot discard its new commits.
-func (in *Input) canOldLeaderResume() bool {
-	c := in.Decree.Change
-	old := in.nodeAt(c.Old)
-	end := max(c.Position, c.End)
-	if !isRecordEnd(end) && c.Complete != 0 {
-		end = c.Complete // replay never reaches the end of a partial record, but the agent checks that it is there
-	}
-	return in.isFollowerSinceChange(old) && old.wouldResume == c.Timeline && old.Timeline == c.Timeline &&
-		old.Replayed >= end && !in.hasConflictingHistory(old) && !in.holdsRestoreAgainst(old)
-}
-
 // adviseOnBlockedPromotion returns the remedy for a Step of planPromotion that is blocked.
 func (in *Input) adviseOnBlockedPromotion() string {
 	c := in.Decree.Change
@@ -85,7 +72,7 @@ func (in *Input) adviseOnBlockedPromotion() string {
 	}
 	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 		if n != nil && n.Follower {
-			grants = append(grants, "if no server accepts writes, and the former leader stays down, first run SELECT pg_promote() on "+c.Target+" as a superuser")
+			grants = append(grants, "if no server accepts writes, first run SELECT pg_promote() on "+c.Target+" as a superuser")
 		}
 		return strings.Join(grants, "; ")
 	}

@@ -174,6 +174,16 @@ func (in *Input) planAfterShutdownOrder(old *Node) Step {
 	return Step{Phase: Replay, Node: c.Old, Why: "waiting for the former leader's shutdown checkpoint"}
 }
 
+// canUndoShutdown reports whether the former leader of a switchover runs as a follower with all its WAL, and its agent
+// would start it as the leader. It is recorded as the leader first, so that a late promotion cannot discard its new commits.
+// A failover does not do this: an operator may be promoting the target as advised, and a crash recovery can outlast Timeout.
+func (in *Input) canUndoShutdown() bool {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	return c.Trigger == Switchover && in.isFollowerSinceChange(old) && old.wouldResume == c.Timeline &&
+		old.Timeline == c.Timeline && old.Replayed >= c.Position
+}
+
 // continueAsFailover returns the Step that turns a switchover into a failover.
 func (in *Input) continueAsFailover(why string) Step {
 	c := in.Decree.Change

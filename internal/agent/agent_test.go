@@ -56,25 +56,17 @@ func startSite(t *testing.T, mode failover.Mode) *site {
 }
 
 func startSiteWithTimeout(t *testing.T, mode failover.Mode, timeout time.Duration) *site {
-	return startSiteAs(t, "postgres", mode, timeout)
-}
-
-// startSiteAs creates the runner's role, unless it is postgres. That role may watch the servers, but not change them.
-func startSiteAs(t *testing.T, role string, mode failover.Mode, timeout time.Duration) *site {
 	t.Parallel()
 	s := &site{t: t, log: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	s.cluster = pgtest.Start(t, pgcluster.Options{Followers: 1, Faults: true, FaultReplication: true})
 	s.nodes = s.cluster.Nodes()
-	if role != "postgres" && !s.succeeds(0, "CREATE ROLE "+role+" LOGIN REPLICATION IN ROLE pg_monitor") {
-		t.Fatal("could not create the role")
-	}
 	var err error
 	s.election, err = election.Start(election.Options{ID: "only", Heartbeat: 10 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 300 * time.Millisecond})
 	must(t, err)
 	t.Cleanup(func() { s.election.Stop(context.Background()) })
 	s.runner = failover.New(acknowledging{s.election}, failover.Options{
 		Settings: failover.Settings{Mode: mode, Timeout: timeout, MaxLost: 1 << 30},
-		Nodes:    []string{s.nodes[0].Addr(), s.nodes[1].Addr()}, User: role, NoRecord: true, Log: s.log,
+		Nodes:    []string{s.nodes[0].Addr(), s.nodes[1].Addr()}, User: "postgres", NoRecord: true, Log: s.log,
 	})
 	s.runner.Start()
 	t.Cleanup(s.runner.Close)
@@ -271,17 +263,6 @@ func TestCrashedLeaderRestartsAsFollower(t *testing.T) {
 	eventually(t, "the old leader is in recovery", func() bool { return s.succeeds(0, "SELECT 1 / pg_is_in_recovery()::int") })
 	s.startAgent(0, 0)
 	eventually(t, "the old leader streams", func() bool { return s.succeeds(0, streaming) })
-}
-
-func TestLeaderResumesIfNoServerMayBePromoted(t *testing.T) {
-	s := startSiteAs(t, "watcher", failover.Promote, testTimeout)
-	s.startAgent(0, 0)
-	s.awaitGuard(0)
-	eventually(t, "the runner checks the follower", func() bool { return s.runner.Status().Nodes[1].Streaming })
-	must(t, s.nodes[0].Stop(pgcluster.Fast))
-	eventually(t, "a failover begins", func() bool { return s.election.State().Decree.Leader == "" })
-	eventually(t, "the leader accepts a write", func() bool { return s.succeeds(0, write) })
-	s.checkTimeline(0, 1)
 }
 
 func TestAgentWithWrongNodeLeavesServerAlone(t *testing.T) {
