@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -82,40 +83,49 @@ func (j *job) isRedundant() bool {
 	return !j.mayHaveUniqueData && (!j.KeepAll || j.DeleteRedundant && !j.wasLeader)
 }
 
-// makeRoom fails if a base backup does not fit. If space is short, it removes the old data directories
-// that would be pruned after the backup anyway, and then the server's own data, if that is allowed. It removes
-// nothing if that would not be enough.
-func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) error {
-	mayDelete := j.DeleteRedundant && j.isRedundant() || inside && j.Keep <= 0
-	if _, err := os.Stat(j.path("base")); j.interruptedRewind && errors.Is(err, os.ErrNotExist) {
-		mayDelete, j.mayHaveUniqueData, j.wasLeader = true, false, false // an earlier attempt has deleted the data
-	}
+// checkRoom fails if a base backup does not fit, even after all that makeRoom may remove. It returns the directory
+// that receives the copy, and whether the server's own data may be deleted.
+func (j *job) checkRoom(ctx context.Context, inside bool, spaces []tablespace) (parent string, mayDelete bool, err error) {
+	mayDelete = j.DeleteRedundant && j.isRedundant() || inside && j.Keep <= 0 || j.hasDeletedData()
 	if inside && !mayDelete {
-		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
+		return "", false, fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
+	} else if inside {
+		return j.data, true, j.checkDiskSpace(ctx, j.data, spaces, j.listBulkyPaths())
 	}
-	parent := j.data
+	parent, mayDelete = filepath.Dir(j.data), mayDelete && j.checkDestinations(spaces, false) == nil
+	deleted, err := j.listPrunedPaths(max(j.Keep-1, 0))
+	if mayDelete {
+		deleted = append(deleted, j.listBulkyPaths()...)
+	}
+	return parent, mayDelete, cmp.Or(err, j.checkDiskSpace(ctx, parent, spaces, deleted))
+}
+
+// hasDeletedData reports whether an earlier attempt has called deleteData.
+func (j *job) hasDeletedData() bool {
+	_, err := os.Stat(j.path("base"))
+	return j.interruptedRewind && errors.Is(err, os.ErrNotExist)
+}
+
+// makeRoom fails if a base backup does not fit. If space is short, it removes the old data directories
+// that would be pruned after the backup anyway, and then the server's own data, if that is allowed.
+func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) error {
+	if j.hasDeletedData() {
+		j.mayHaveUniqueData, j.wasLeader = false, false
+	}
+	if !inside && j.checkDiskSpace(ctx, filepath.Dir(j.data), spaces, nil) == nil {
+		return nil
+	}
+	parent, mayDelete, err := j.checkRoom(ctx, inside, spaces)
+	if err != nil {
+		return err
+	}
 	if !inside {
-		if parent = filepath.Dir(j.data); j.checkDiskSpace(ctx, parent, spaces, nil) == nil {
-			return nil
-		}
-		mayDelete = mayDelete && j.checkDestinations(spaces, false) == nil
-		keep := max(j.Keep-1, 0)
-		deleted, err := j.listPrunedPaths(keep)
-		if mayDelete {
-			deleted = append(deleted, j.listBulkyPaths()...)
-		}
-		if err := cmp.Or(err, j.checkDiskSpace(ctx, parent, spaces, deleted)); err != nil {
-			return err
-		}
-		if err := j.pruneOldDataDirs(keep); err != nil {
+		if err := j.pruneOldDataDirs(max(j.Keep-1, 0)); err != nil {
 			return err
 		}
 		if err := j.checkDiskSpace(ctx, parent, spaces, nil); err == nil || !mayDelete {
 			return err
 		}
-	}
-	if err := j.checkDiskSpace(ctx, parent, spaces, j.listBulkyPaths()); err != nil {
-		return err
 	}
 	return j.deleteData()
 }
@@ -206,6 +216,9 @@ func (j *job) createNewDirs(dirs []string) (created []string, err error) {
 	return created, nil
 }
 
+// skippedFile matches a warning of the leader, if its messages are in English.
+var skippedFile = regexp.MustCompile(`skipping special file ".*"`)
+
 // runBaseBackup runs pg_basebackup. If walDir is not empty, pg_wal becomes a link to it.
 func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces []tablespace) error {
 	// With a slot of its own, pg_basebackup reports a flush LSN, and so can become a synchronous standby.
@@ -226,7 +239,11 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 		}
 	}
 	err := j.leader.releaseWALWhile(ctx, filepath.Join(dir, "pg_wal"), func() error {
-		_, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
+		out, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
+		// The leader repeats each warning if it has first estimated the size.
+		for _, warning := range slices.Compact(slices.Sorted(slices.Values(skippedFile.FindAllString(out, -1)))) {
+			j.Log.Warn("the base backup omits a symbolic link or other special file", "warning", warning)
+		}
 		return err
 	})
 	if err != nil {
@@ -279,7 +296,7 @@ func (j *job) swapDataDir(newDir, timestamp string) (err error) {
 	if err := j.sync(filepath.Dir(j.data)); err != nil {
 		j.Log.Warn("could not sync the parent of the data directory", "error", err)
 	}
-	if j.isRedundant() && !(j.uncompared && j.KeepAll) { // the leader may have been restored, or had its WAL reset
+	if j.isRedundant() && !j.uncompared { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
 	}
 	if err := j.moveOldTablespaces(oldDirPath, timestamp); err != nil {

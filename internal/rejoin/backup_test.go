@@ -72,8 +72,8 @@ func TestRejoinCopies(t *testing.T) {
 		if got := query(t, s.node, "SHOW recovery_min_apply_delay"); got != "1ms" {
 			t.Errorf("recovery_min_apply_delay is %s", got)
 		}
-		// The old data directory held no unique data, so all of it was removed.
-		for pattern, want := range map[string]int{"../data.*": 0, "../space/*": 1, "../wal/*": 1} {
+		// The leader had no WAL to compare, so the old data directory is kept. All of the one before it is removed.
+		for pattern, want := range map[string]int{"../data.*": 1, "../space/*": 2, "../wal/*": 2} {
 			if got, _ := filepath.Glob(s.path(pattern)); len(got) != want {
 				t.Errorf("%s: %q", pattern, got)
 			}

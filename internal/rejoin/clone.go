@@ -48,7 +48,11 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 		return errors.New("a server that is replaced keeps its own configuration: omit --name and --set")
 	case isDataDir(r.Data):
 		return r.withJob(ctx, func(j *job, ctx context.Context) error {
-			if err := j.checkReplaceable(); err != nil { // before the server is stopped
+			spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
+			if err = cmp.Or(j.checkReplaceable(), err); err == nil && j.isRunning() { // before the server is stopped
+				_, _, err = j.checkRoom(ctx, j.isDataDirMountPoint(), spaces)
+			}
+			if err != nil {
 				return err
 			}
 			j.copyReason = errCopyRequested

@@ -42,6 +42,9 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer, info pgops.C
 	if s.slot == "" {
 		s.slot, err = h.readSetting(ctx, "primary_slot_name")
 	}
+	if err == nil && (notInSlot.MatchString(s.slot) || len(s.slot) > 63) {
+		err = fmt.Errorf("invalid replication slot name %q: use at most 63 lower-case letters, digits and underscores", s.slot)
+	}
 	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.checkIsOtherServer, s.readHistory} {
 		if err == nil {
 			err = f(ctx, h)

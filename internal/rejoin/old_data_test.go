@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
@@ -58,6 +59,9 @@ func TestKeptDataDirIsRemovedOnlyIfThatMakesRoom(t *testing.T) {
 	must(t, errors.Join(os.Mkdir(kept, 0o700), os.WriteFile(kept+"/sparse", nil, 0o600)))
 	r := u.newRejoin(n, leader)
 	r.KeepAll, r.Keep = false, 1
+	if err := r.Clone(soon(t), CloneOptions{Replace: true}); err == nil || !strings.Contains(err.Error(), "disk space") || !n.Running() {
+		t.Fatalf("want a refusal before the server is stopped: %v", err)
+	}
 	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
 		for _, size := range []int64{0, tooMuch} {
 			must(t, os.Truncate(kept+"/sparse", size))

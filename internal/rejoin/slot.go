@@ -76,8 +76,6 @@ func (s *leaderConn) checkSlotIsPossible(ctx context.Context) error {
  EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND slot_type <> 'physical')
  FROM pg_replication_slots WHERE slot_name <> $1`, s.slot).Scan(&full, &logical)
 	switch {
-	case notInSlot.MatchString(s.slot):
-		return fmt.Errorf("invalid replication slot name %q: use only lower-case letters, digits and underscores", s.slot)
 	case logical:
 		return fmt.Errorf("replication slot %s is not a physical slot", s.slot)
 	case full:

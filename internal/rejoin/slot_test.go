@@ -79,7 +79,7 @@ func TestFollowerIsNotStoppedIfTheLeaderHasNoFreeSlot(t *testing.T) {
 	query(t, s.leader, `SELECT count(pg_create_physical_replication_slot('other' || i))
  FROM generate_series((SELECT count(*) + 1 FROM pg_replication_slots), current_setting('max_replication_slots')::int) AS i`)
 	must(t, r.Follow(soon(t), "")) // it has its slot
-	for slot, want := range map[string]string{"missing": "max_replication_slots", "db-3": "invalid replication slot name"} {
+	for slot, want := range map[string]string{"missing": "max_replication_slots", "db-3": "invalid", strings.Repeat("x", 64): "invalid"} {
 		r.Slot = slot
 		if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v", slot, err)
