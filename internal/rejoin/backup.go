@@ -296,7 +296,7 @@ func (j *job) swapDataDir(newDir, timestamp string) (err error) {
 	if err := j.sync(filepath.Dir(j.data)); err != nil {
 		j.Log.Warn("could not sync the parent of the data directory", "error", err)
 	}
-	if j.isRedundant() && !j.uncompared { // the leader may have been restored, or had its WAL reset
+	if j.isRedundant() && !(j.uncompared && (j.KeepAll || j.Keep > 0)) { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
 	}
 	if err := j.moveOldTablespaces(oldDirPath, timestamp); err != nil {
@@ -306,8 +306,10 @@ func (j *job) swapDataDir(newDir, timestamp string) (err error) {
 	if err := errors.Join(old.markAllArchived(j.unshared), os.RemoveAll(old.path(otherWALGuard))); err != nil {
 		j.Log.Warn("could not prepare the old data directory for a start", "error", err)
 	}
-	if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {
-		return err
+	if !j.isRedundant() { // a directory that is kept as a precaution must not displace one with lost transactions
+		if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {
+			return err
+		}
 	}
 	if j.Keep > 0 {
 		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "directory", oldDirPath)

@@ -58,10 +58,12 @@ func TestRejoinCopies(t *testing.T) {
 	if got := location(); got != ours {
 		t.Errorf("the tablespace is in %s", got)
 	}
-	for range 2 {
+	for old, keep := range []int{0, 1, 1} {
 		must(t, s.stop("fast"))
 		s.loseSlot()
-		must(t, s.newRejoin().Follow(soon(t), ""))
+		r := s.newRejoin()
+		r.Keep = keep
+		must(t, r.Follow(soon(t), ""))
 		s.checkFollows()
 		if got := location(); filepath.Dir(got) != ours || query(t, s.node, "SELECT count(*) FROM spacious") != "1000" {
 			t.Errorf("the tablespace is in %s", got)
@@ -72,8 +74,8 @@ func TestRejoinCopies(t *testing.T) {
 		if got := query(t, s.node, "SHOW recovery_min_apply_delay"); got != "1ms" {
 			t.Errorf("recovery_min_apply_delay is %s", got)
 		}
-		// The leader had no WAL to compare, so the old data directory is kept. All of the one before it is removed.
-		for pattern, want := range map[string]int{"../data.*": 1, "../space/*": 2, "../wal/*": 2} {
+		// The leader had no WAL to compare, so only Keep 0 removes the old data directory, and none displaces another.
+		for pattern, want := range map[string]int{"../data.*": old, "../space/*": old + 1, "../wal/*": old + 1} {
 			if got, _ := filepath.Glob(s.path(pattern)); len(got) != want {
 				t.Errorf("%s: %q", pattern, got)
 			}
