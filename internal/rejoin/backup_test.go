@@ -58,7 +58,7 @@ func TestRejoinCopies(t *testing.T) {
 	if got := location(); got != ours {
 		t.Errorf("the tablespace is in %s", got)
 	}
-	for old, keep := range []int{0, 1, 1} {
+	for old, keep := range []int{-1, 1, 1} {
 		must(t, s.stop("fast"))
 		s.loseSlot()
 		r := s.newRejoin()
@@ -74,7 +74,7 @@ func TestRejoinCopies(t *testing.T) {
 		if got := query(t, s.node, "SHOW recovery_min_apply_delay"); got != "1ms" {
 			t.Errorf("recovery_min_apply_delay is %s", got)
 		}
-		// The leader had no WAL to compare, so only Keep 0 removes the old data directory, and none displaces another.
+		// The leader had no WAL to compare, so only --keep 0 removes the old data directory, and none displaces another.
 		for pattern, want := range map[string]int{"../data.*": old, "../space/*": old + 1, "../wal/*": old + 1} {
 			if got, _ := filepath.Glob(s.path(pattern)); len(got) != want {
 				t.Errorf("%s: %q", pattern, got)
