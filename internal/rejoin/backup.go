@@ -242,7 +242,9 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 		out, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
 		// The leader repeats each warning if it has first estimated the size.
 		for _, warning := range slices.Compact(slices.Sorted(slices.Values(skippedFile.FindAllString(out, -1)))) {
-			j.Log.Warn("the base backup omits a symbolic link or other special file", "warning", warning)
+			if !strings.Contains(warning, `"./standby.signal"`) { // an agent's link
+				j.Log.Warn("the base backup omits a symbolic link or other special file", "warning", warning)
+			}
 		}
 		return err
 	})

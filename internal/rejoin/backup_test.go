@@ -2,6 +2,8 @@ package rejoin
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -217,6 +219,31 @@ func TestSpaceCheckCountsADatabaseWithoutPublicAccess(t *testing.T) {
 		query(t, leader, "GRANT pg_monitor TO rewind")
 		if with := mustValue(j.leader.sumDatabaseSizes(ctx)); with < without+5<<20 {
 			t.Errorf("%d bytes with pg_monitor, and %d without", with, without)
+		}
+		return nil
+	}))
+}
+
+func TestSpaceCheckOmitsUnloggedTables(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, n.Stop(pgcluster.Fast)) // it would share the tablespace
+	location := leader.DataDir() + "-space"
+	must(t, leader.Command("mkdir", location).Run())
+	query(t, leader, "CREATE TABLESPACE space LOCATION '"+location+"'")
+	query(t, leader, "GRANT pg_monitor TO rewind")
+	r := u.newRejoin(n, leader)
+	r.TablespaceMapping = []string{location + "=" + n.DataDir() + "-space"}
+	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
+		for i, table := range []string{"UNLOGGED TABLE t0 ()", "UNLOGGED TABLE t1 () TABLESPACE space", "TABLE t2 () TABLESPACE space"} {
+			query(t, leader, "CREATE "+table)
+			file := query(t, leader, fmt.Sprintf("SELECT pg_relation_filepath('t%d')", i)) + ".1"
+			must(t, errors.Join(leader.WriteFile(file, nil), os.Truncate(filepath.Join(leader.DataDir(), file), 2*int64(mustValue(findFreeSpace(j.data))))))
+			err := j.checkDiskSpace(ctx, j.data, mustValue(j.leader.listTablespaces(ctx, j.localServer, "")), nil)
+			if (err == nil) != strings.HasPrefix(table, "UNLOGGED") {
+				t.Errorf("with a huge %s: %v", table, err)
+			}
 		}
 		return nil
 	}))

@@ -361,11 +361,11 @@ func TestClone(t *testing.T) {
 	must(t, os.Symlink(AgentGuardFile, filepath.Join(n.DataDir(), "standby.signal"))) // an agent has written it meanwhile
 	must(t, leader.Set(soon(t), "recovery_min_apply_delay", "0")) // the copy must not be delayed
 	must(t, (&localServer{Rejoin: r}).appendToFile(leader.DataDir()+"/postgresql.conf", "recovery_min_apply_delay = '1h'\n"))
-	must(t, os.Symlink("postgresql.conf", leader.DataDir()+"/linked.conf"))
+	must(t, errors.Join(os.Symlink("postgresql.conf", leader.DataDir()+"/linked.conf"), os.Symlink(AgentGuardFile, leader.DataDir()+"/standby.signal")))
 	var copied uint64
 	r.Progress = func(bytes, _ uint64) { copied = bytes }
 	must(t, r.Clone(soon(t), o))
-	if strings.Count(u.log.String(), "linked.conf") != 1 {
+	if strings.Count(u.log.String(), "skipping special file") != 1 || !strings.Contains(u.log.String(), "linked.conf") {
 		t.Errorf("want one warning of the link:\n%s", &u.log)
 	}
 	must(t, n.Start(soon(t)))

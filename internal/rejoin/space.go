@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/jackc/pgx/v5"
 )
 
 // checkDiskSpace fails if a base backup does not fit into dir and the tablespaces' directories, even
@@ -16,13 +18,18 @@ func (j *job) checkDiskSpace(ctx context.Context, dir string, tablespaces []tabl
 	if err != nil {
 		return err
 	}
+	omitted := j.leader.sumOmittedSizes(ctx, j.major)
+	for _, bytes := range omitted {
+		size -= min(size, bytes)
+	}
 	need, freed := make(map[uint64]uint64), make(map[uint64]uint64) // by device
 	at := make(map[uint64]string)
 	for _, s := range tablespaces {
 		d, path := findDeviceOfPath(s.localDir)
-		need[d] += s.size
+		copied := s.size - min(s.size, omitted[filepath.Base(s.link)])
+		need[d] += copied
 		at[d] = path
-		size -= min(size, s.size)
+		size -= min(size, copied)
 	}
 	d, path := findDeviceOfPath(dir)
 	need[d] += size
@@ -69,9 +76,33 @@ func findDeviceOfPath(path string) (uint64, string) {
 	}
 }
 
+const mayMeasureDatabase = "has_database_privilege(oid, 'CONNECT') OR pg_has_role('pg_read_all_stats', 'USAGE')"
+
 // sumDatabaseSizes returns the size of the databases that the role may measure.
 func (s *leaderConn) sumDatabaseSizes(ctx context.Context) (size uint64, err error) {
-	err = s.conn.QueryRow(ctx, `SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database
- WHERE has_database_privilege(oid, 'CONNECT') OR pg_has_role('pg_read_all_stats', 'USAGE')`).Scan(&size)
+	err = s.conn.QueryRow(ctx, `SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database WHERE `+mayMeasureDatabase).Scan(&size)
 	return size, err
+}
+
+// omittedSizesQuery finds unlogged relations by their init fork, and temporary ones by their name, as a base backup does.
+const omittedSizesQuery = `WITH spaces AS (
+ SELECT '' AS space, 'base' AS dir UNION ALL
+ SELECT oid::text, concat('pg_tblspc/', oid, '/', version) FROM pg_tablespace, pg_ls_dir('pg_tblspc/' || oid, true, false) AS version
+ WHERE starts_with(version, $1)
+), files AS (
+ SELECT space, concat(dir, '/', oid, '/', name) AS path, name, bool_or(name LIKE '%\_init') OVER (PARTITION BY dir, oid, substring(name FROM '^[0-9]+')) AS unlogged
+ FROM spaces, pg_database, pg_ls_dir(concat(dir, '/', oid), true, false) AS name WHERE ` + mayMeasureDatabase + `
+)
+SELECT space, COALESCE(sum((pg_stat_file(path, true)).size), 0)::bigint FROM files WHERE unlogged OR name ~ '^t[0-9]' GROUP BY space`
+
+// sumOmittedSizes returns the size of the relations that a base backup omits, by the OID of their tablespace, or "" for the default one.
+func (s *leaderConn) sumOmittedSizes(ctx context.Context, major int) map[string]uint64 {
+	sizes := make(map[string]uint64)
+	var space string
+	var size uint64
+	rows, _ := s.conn.Query(ctx, omittedSizesQuery, fmt.Sprintf("PG_%d_", major)) // ForEachRow returns the error
+	if _, err := pgx.ForEachRow(rows, []any{&space, &size}, func() error { sizes[space] = size; return nil }); err != nil {
+		s.Log.Warn("could not measure the leader's unlogged tables, so they count toward the size of a base backup", "error", err)
+	}
+	return sizes
 }
