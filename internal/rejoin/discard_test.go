@@ -359,7 +359,7 @@ func TestClone(t *testing.T) {
 		must(t, os.RemoveAll(filepath.Join(n.DataDir(), e.Name())))
 	}
 	must(t, os.Symlink(AgentGuardFile, filepath.Join(n.DataDir(), "standby.signal"))) // an agent has written it meanwhile
-	must(t, leader.Set(soon(t), "recovery_min_apply_delay", "0")) // the copy must not be delayed
+	must(t, leader.Set(soon(t), "recovery_min_apply_delay", "0"))                     // the copy must not be delayed
 	must(t, (&localServer{Rejoin: r}).appendToFile(leader.DataDir()+"/postgresql.conf", "recovery_min_apply_delay = '1h'\n"))
 	must(t, errors.Join(os.Symlink("postgresql.conf", leader.DataDir()+"/linked.conf"), os.Symlink(AgentGuardFile, leader.DataDir()+"/standby.signal")))
 	var copied uint64
