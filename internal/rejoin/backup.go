@@ -107,7 +107,7 @@ func (j *job) hasDeletedData() bool {
 }
 
 // makeRoom fails if a base backup does not fit. If space is short, it removes the old data directories
-// that would be pruned after the backup anyway, and then the server's own data, if that is allowed.
+// that exceed Keep together with the present one, and then the server's own data, if that is allowed.
 func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) error {
 	if j.hasDeletedData() {
 		j.mayHaveUniqueData, j.wasLeader = false, false
