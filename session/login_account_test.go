@@ -315,3 +315,17 @@ func TestRequestThatChangesASettingKeepsNoReadOnlyDefault(t *testing.T) {
 		}
 	}
 }
+
+func TestReadWriteDefaultOverridesAReloadOnlyInItsSession(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{})
+	leader := c.Nodes()[0]
+	p := startProxy(t, c, func(s *settings) { s.pool.Size = 1 })
+	client, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	client.exchange(query("set default_transaction_read_only = off"))
+	execOnNode(t, leader, "alter system set default_transaction_read_only = on", "select pg_reload_conf()")
+	eventually(t, "the server has reloaded", func() bool { return dialRaw(t, leader.Addr(), nil).queryValue(readOnlyOnLeader) == "on" })
+	if got := other.queryValue(readOnlyOnLeader) + " " + client.queryValue(readOnlyOnLeader); got != "on off" {
+		t.Errorf("the other session and the one with the SET have: %s", got)
+	}
+}

@@ -325,6 +325,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 				s.setReportedParam(name, base)
 				s.syntax.applyParameter(setting.ReportedName(name), base)
 			}
+		case name == readOnlySetting && values[name] == value: // a reload can change the default, so the value at login does not stand for it
 		case known && value == base:
 			delete(values, name)
 			if _, ok := set[name]; ok {
