@@ -25,7 +25,7 @@ func (in *Input) explainAgentFence(n *Node, timeline uint32, since topology.Inst
 	case d.Leader != "" && in.isServerAt(n, d.Leader):
 		return ""
 	case d.Leader == "" && c != nil && c.Phase == Promotion:
-		if in.isServerAt(n, c.Target) || in.hasTargetRefusedPromotion() && (in.isServerAt(n, c.Old) || timeline > d.Timeline) {
+		if in.isServerAt(n, c.Target) || in.isServerAt(n, c.Old) && in.hasTargetRefusedPromotion() || timeline > d.Timeline && in.mayRivalReplaceTarget() {
 			return ""
 		}
 		return c.Target + " is about to be promoted"
@@ -129,7 +129,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
 		n.InRecovery, n.stuckOnLock, n.wouldResume = r.latest.InRecovery, r.latest.StuckOnLock, r.latest.Resume
-		n.untouched, n.noCheckpointOn = r.latest.Untouched, r.latest.NoCheckpointOn
+		n.untouched, n.noCheckpointOn, n.agentLeads = r.latest.Untouched, r.latest.NoCheckpointOn, r.latest.Timeline
 		n.CanShutDown, n.ShutDownLSN, n.agentHeardAt = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN, r.heardAt
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

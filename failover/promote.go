@@ -22,6 +22,7 @@ func (in *Input) planPromotion() Step {
 	if s, ok := in.planWithdrawal(n); ok {
 		return s
 	}
+	rival := in.findRivalOfTarget()
 	switch {
 	case !n.isReachable() || n.Seen < in.Since:
 		return Step{
@@ -40,6 +41,8 @@ func (in *Input) planPromotion() Step {
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
 	case n.Refused[PromoteNode] != "" && !in.mayStillBePromoted(n) && (in.isOldLeaderBack() || in.canUndoShutdown()):
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
+	case rival != nil:
+		return Step{Phase: Promotion, Node: rival.Address, Blocked: true, Why: fmt.Sprintf("someone has promoted %s, so %s is not promoted", rival.Address, n.Address)}
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
 	case n.QuietedIn != in.Decree.Epoch && n.Refused[StopReceiver] == "":
@@ -67,8 +70,8 @@ func (in *Input) planPromotion() Step {
 func (in *Input) adviseOnBlockedPromotion() string {
 	c := in.Decree.Change
 	n := in.nodeAt(c.Target)
-	if rival := in.findPromotedRival(); rival != nil && n != nil && n.isReachable() && n.Follower {
-		return fmt.Sprintf("%s was promoted, so do not promote another server: stop it, or run lsnproxy server adopt %[1]s", rival.Address)
+	if rival := in.findRivalOfTarget(); rival != nil {
+		return fmt.Sprintf("do not promote another server: run lsnproxy server adopt %s, or stop it and lose its commits", rival.Address)
 	}
 	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 		if n != nil && n.Follower {

@@ -51,6 +51,32 @@ func (in *Input) findPromotedRival() *Node {
 	return nil
 }
 
+// mayRivalReplaceTarget reports whether a promoted rival would keep the chosen follower from being promoted. Its agent
+// then does not fence it. An undisturbed switchover replaces a healthy leader, so it fences the rival instead.
+func (in *Input) mayRivalReplaceTarget() bool {
+	c := in.Decree.Change
+	n := in.nodeAt(c.Target)
+	if n == nil || !n.isReachable() || !n.Follower || c.Trigger == Switchover && in.Requests.Known {
+		return false
+	}
+	return (in.Requests.Run == 0 || in.hasRestartedSinceRequest(n)) && !n.hasRunningHook() && !in.hasPromoteHookSucceeded(n)
+}
+
+// findRivalOfTarget returns the promoted rival that keeps the chosen follower from being promoted, or nil.
+// A rival that is suspended does not answer, but may have accepted writes before.
+func (in *Input) findRivalOfTarget() *Node {
+	if !in.mayRivalReplaceTarget() {
+		return nil
+	}
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if (in.isPromotedRival(n) || n.agentLeads > in.Decree.Timeline && !n.Dead) && !in.isServerAt(n, in.Decree.Change.Target) {
+			return n
+		}
+	}
+	return nil
+}
+
 // hasLeaderAnsweredSince reports whether the recorded leader has passed a health check, as the
 // leader, that began at or after the given time.
 func (in *Input) hasLeaderAnsweredSince(since topology.Instant) bool {

@@ -595,3 +595,41 @@ func TestRivalKeepsItsFollowersUnlessTheLeaderAnswers(t *testing.T) {
 		}
 	}
 }
+
+// A blocked promotion may become possible again after an operator has promoted another follower.
+func TestTargetIsNotPromotedBesideARival(t *testing.T) {
+	for name, c := range map[string]struct {
+		newCoordinator, suspended, stopped bool
+		leader                             string
+	}{
+		"the target was never asked":    {leader: "n3:5432"},
+		"it may have been asked":        {newCoordinator: true},
+		"the rival is suspended":        {newCoordinator: true, suspended: true},
+		"control: the rival is stopped": {newCoordinator: true, stopped: true, leader: "n2:5432"},
+	} {
+		w := newWorld(t, 3, 3)
+		w.checkServers()
+		w.servers[0].up = false
+		w.injectBug = func(in *Input) { in.TargetUninformed = true }
+		w.advance(time.Minute)
+		w.runUntilStable()
+		if c.newCoordinator {
+			w.replaceCoordinator()
+		}
+		w.promoteByHand(w.servers[2])
+		w.servers[2].up = !c.suspended && !c.stopped
+		w.checkServers()
+		w.injectBug = func(in *Input) {
+			if c.suspended {
+				in.Nodes[2].agentLeads = 2
+			}
+		}
+		last := w.runUntilStable()
+		if w.decree.Leader != c.leader {
+			t.Fatalf("%s: leader %q, want %q; last %+v", name, w.decree.Leader, c.leader, last)
+		}
+		if in := w.buildInput(); c.leader == "" && (!last.Blocked || in.explainAgentFence(&in.Nodes[2], 2, in.Now) != "") {
+			t.Errorf("%s: want a blocked step, and no fence for the rival; last %+v", name, last)
+		}
+	}
+}

@@ -25,8 +25,8 @@ type PromotionRequests struct {
 }
 
 // planWithdrawal returns a Step that withdraws the choice of a target that has refused promotion,
-// failed before it was asked, or crashed during its promotion. It returns false unless that is safe
-// and another server could become the leader.
+// failed before it was asked, crashed during its promotion, or has a promoted rival. It returns false
+// unless that is safe and another server could become the leader.
 func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 	if !in.Requests.Known || in.FenceHook.Running || target.Seen < in.Since {
 		return Step{}, false
@@ -46,6 +46,8 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 		why = "stopped responding before its promotion"
 	case target.Refused[PromoteNode] != "":
 		why = "refused promotion: " + target.Refused[PromoteNode]
+	case in.mayRivalReplaceTarget() && in.findPromotedRival() != nil:
+		why = "is not the server that someone has promoted"
 	default:
 		return Step{}, false
 	}
