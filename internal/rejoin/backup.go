@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -134,10 +133,9 @@ func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) er
 func (j *job) listBulkyPaths() []string {
 	paths := []string{j.path("base")}
 	for _, dir := range append(j.listSymlinkedDirs(j.data), j.path("pg_wal")) {
-		entries, _ := os.ReadDir(dir) // the directory may no longer exist
-		for _, e := range entries {
-			path, err := filepath.EvalSymlinks(filepath.Join(dir, e.Name()))
-			if err == nil && isServersEntry(e.Name(), j.major) && !j.leader.hasLocalTablespaceIn(dir) && !slices.Contains(paths, path) {
+		for _, entry := range listServersEntries(dir, j.major) {
+			path, err := filepath.EvalSymlinks(entry)
+			if err == nil && !j.leader.hasLocalTablespaceIn(dir) && !slices.Contains(paths, path) {
 				paths = append(paths, path)
 			}
 		}
@@ -216,9 +214,6 @@ func (j *job) createNewDirs(dirs []string) (created []string, err error) {
 	return created, nil
 }
 
-// skippedFile matches a warning of the leader, if its messages are in English.
-var skippedFile = regexp.MustCompile(`skipping special file ".*"`)
-
 // runBaseBackup runs pg_basebackup. If walDir is not empty, pg_wal becomes a link to it.
 func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces []tablespace) error {
 	// With a slot of its own, pg_basebackup reports a flush LSN, and so can become a synchronous standby.
@@ -238,20 +233,23 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 			args = append(args, "--tablespace-mapping="+escape.Replace(s.location)+"="+escape.Replace(s.localDir))
 		}
 	}
-	err := j.leader.releaseWALWhile(ctx, filepath.Join(dir, "pg_wal"), func() error {
-		out, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
-		// The leader repeats each warning if it has first estimated the size.
-		for _, warning := range slices.Compact(slices.Sorted(slices.Values(skippedFile.FindAllString(out, -1)))) {
-			if !strings.Contains(warning, `"./standby.signal"`) { // an agent's link
-				j.Log.Warn("the base backup omits a symbolic link or other special file", "warning", warning)
-			}
-		}
+	var out string
+	err := j.leader.releaseWALWhile(ctx, filepath.Join(dir, "pg_wal"), func() (err error) {
+		source := &leaderConn{Rejoin: j.Rejoin, conn: j.leader.conn, info: withWarnings(j.leader.info)}
+		out, err = source.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if err := j.checkReplayOfBackup(ctx, dir); err != nil {
+	warnings, err := checkSkippedFiles(out)
+	for _, warning := range warnings {
+		j.Log.Warn("the base backup omits a symbolic link or other special file", "warning", warning)
+	}
+	if err == nil {
+		err = j.checkReplayOfBackup(ctx, dir)
+	}
+	if err != nil {
 		for _, s := range tablespaces { // pg_basebackup has found them empty
 			err = errors.Join(err, removeServersEntries(s.localDir, j.major))
 		}

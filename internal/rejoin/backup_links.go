@@ -1,0 +1,43 @@
+package rejoin
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
+)
+
+// A base backup omits symbolic links, other than pg_wal and the tablespaces, and only the leader's warnings say so.
+
+var (
+	// skippedFile matches such a warning, if the leader's messages are in English.
+	skippedFile = regexp.MustCompile(`skipping special file ".*"`)
+	// skippedData matches, in any language, a path that holds relations or the state of transactions.
+	skippedData = regexp.MustCompile(`(\./(?:base|global|pg_xact|pg_multixact|pg_commit_ts|pg_twophase)|PG_\d+_\d+)` +
+		`(?:/(?:[0-9A-F][\w.]*|offsets|members|pg_control|pg_filenode\.map|PG_VERSION))*(?:[^\w./-]|$)`)
+)
+
+// withWarnings returns a connection string with which the leader sends warnings, whatever its client_min_messages is.
+func withWarnings(c pgops.Conninfo) pgops.Conninfo {
+	options := cmp.Or(c.Get("options"), os.Getenv("PGOPTIONS")) + " --client_min_messages=warning"
+	return append(c.Without("options"), pgops.Keyword{Name: "options", Value: strings.TrimSpace(options)})
+}
+
+// checkSkippedFiles reads the output of a pg_basebackup that has succeeded. It fails if the copy lacks data, and
+// otherwise returns the warnings about other files.
+func checkSkippedFiles(output string) (warnings []string, err error) {
+	for line := range strings.Lines(output) {
+		if skippedData.MatchString(line) {
+			return nil, fmt.Errorf("the base backup lacks data that is behind a symbolic link on the leader; "+
+				"move that data back, and use a tablespace instead: %s", strings.TrimSpace(line))
+		}
+	}
+	// The leader repeats each warning if it has first estimated the size.
+	warnings = slices.Compact(slices.Sorted(slices.Values(skippedFile.FindAllString(output, -1))))
+	isAgentsLink := func(warning string) bool { return strings.Contains(warning, `"./standby.signal"`) }
+	return slices.DeleteFunc(warnings, isAgentsLink), nil
+}
