@@ -82,22 +82,28 @@ func (j *job) isRedundant() bool {
 	return !j.mayHaveUniqueData && (!j.KeepAll || j.DeleteRedundant && !j.wasLeader)
 }
 
-// checkRoom fails if a base backup does not fit, even after all that makeRoom may remove. It returns the directory
-// that receives the copy, and whether the server's own data may be deleted.
-func (j *job) checkRoom(ctx context.Context, inside bool, spaces []tablespace) (parent string, mayDelete bool, err error) {
+// checkRoom fails if a base backup does not fit, even after all that makeRoom may remove. It returns the space
+// that the copy needs, and whether the server's own data may be deleted.
+func (j *job) checkRoom(ctx context.Context, inside bool, spaces []tablespace) (need spaceNeed, mayDelete bool, err error) {
 	mayDelete = j.DeleteRedundant && j.isRedundant() || inside && j.Keep <= 0 || j.hasDeletedData()
 	if inside && !mayDelete {
-		return "", false, fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
+		return nil, false, fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
 	} else if inside {
-		return j.data, true, j.checkDiskSpace(ctx, j.data, spaces, j.listBulkyPaths())
+		need, err = j.measureBackup(ctx, j.data, spaces)
+		return need, true, cmp.Or(err, need.checkFits(j.listBulkyPaths()...))
 	}
-	parent, mayDelete = filepath.Dir(j.data), mayDelete && j.checkDestinations(spaces, false) == nil
-	deleted, err := j.listPrunedPaths(max(j.Keep-1, 0))
-	if mayDelete {
+	if need, err = j.measureBackup(ctx, filepath.Dir(j.data), spaces); err != nil || need.checkFits() == nil {
+		return need, false, err
+	}
+	deleted, err := j.listPrunedPaths(j.countOlderDirsToKeep())
+	if mayDelete = mayDelete && j.checkDestinations(spaces, false) == nil; mayDelete {
 		deleted = append(deleted, j.listBulkyPaths()...)
 	}
-	return parent, mayDelete, cmp.Or(err, j.checkDiskSpace(ctx, parent, spaces, deleted))
+	return need, mayDelete, cmp.Or(err, need.checkFits(deleted...))
 }
+
+// countOlderDirsToKeep returns how many old data directories may stay beside the one that is being replaced.
+func (j *job) countOlderDirsToKeep() int { return max(j.Keep-1, 0) }
 
 // hasDeletedData reports whether an earlier attempt has called deleteData.
 func (j *job) hasDeletedData() bool {
@@ -111,18 +117,15 @@ func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) er
 	if j.hasDeletedData() {
 		j.mayHaveUniqueData, j.wasLeader = false, false
 	}
-	if !inside && j.checkDiskSpace(ctx, filepath.Dir(j.data), spaces, nil) == nil {
-		return nil
-	}
-	parent, mayDelete, err := j.checkRoom(ctx, inside, spaces)
-	if err != nil {
+	need, mayDelete, err := j.checkRoom(ctx, inside, spaces)
+	if err != nil || !inside && need.checkFits() == nil {
 		return err
 	}
 	if !inside {
-		if err := j.pruneOldDataDirs(max(j.Keep-1, 0)); err != nil {
+		if err := j.pruneOldDataDirs(j.countOlderDirsToKeep()); err != nil {
 			return err
 		}
-		if err := j.checkDiskSpace(ctx, parent, spaces, nil); err == nil || !mayDelete {
+		if err := need.checkFits(); err == nil || !mayDelete {
 			return err
 		}
 	}
@@ -296,7 +299,7 @@ func (j *job) swapDataDir(newDir, timestamp string) (err error) {
 	if err := j.sync(filepath.Dir(j.data)); err != nil {
 		j.Log.Warn("could not sync the parent of the data directory", "error", err)
 	}
-	if j.isRedundant() && !(j.uncompared && (j.KeepAll || j.Keep > 0)) { // the leader may have been restored, or had its WAL reset
+	if j.isRedundant() && !(j.uncompared && j.Keep > 0) { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
 	}
 	if err := j.moveOldTablespaces(oldDirPath, timestamp); err != nil {

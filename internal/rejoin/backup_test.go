@@ -240,7 +240,7 @@ func TestSpaceCheckOmitsUnloggedTables(t *testing.T) {
 			query(t, leader, "CREATE "+table)
 			file := query(t, leader, fmt.Sprintf("SELECT pg_relation_filepath('t%d')", i)) + ".1"
 			must(t, errors.Join(leader.WriteFile(file, nil), os.Truncate(filepath.Join(leader.DataDir(), file), 2*int64(mustValue(findFreeSpace(j.data))))))
-			err := j.checkDiskSpace(ctx, j.data, mustValue(j.leader.listTablespaces(ctx, j.localServer, "")), nil)
+			err := j.checkDiskSpace(ctx, j.data, mustValue(j.leader.listTablespaces(ctx, j.localServer, "")))
 			if (err == nil) != strings.HasPrefix(table, "UNLOGGED") {
 				t.Errorf("with a huge %s: %v", table, err)
 			}

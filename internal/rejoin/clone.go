@@ -158,7 +158,7 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		_, err = j.prepareNewTablespaces(ctx)
 	}
 	if err == nil {
-		err = j.checkDiskSpace(ctx, h.data, spaces, nil)
+		err = j.checkDiskSpace(ctx, h.data, spaces)
 	}
 	if err == nil {
 		err = j.leader.reserveWAL(ctx)

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -11,43 +12,62 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// checkDiskSpace fails if a base backup does not fit into dir and the tablespaces' directories, even
-// after the given paths have been deleted.
-func (j *job) checkDiskSpace(ctx context.Context, dir string, tablespaces []tablespace, deleted []string) error {
+// spaceNeed is the space that a base backup needs, by device.
+type spaceNeed map[uint64]deviceNeed
+
+type deviceNeed struct {
+	path  string // an existing path on the device
+	bytes uint64
+}
+
+func (n spaceNeed) add(path string, bytes uint64) {
+	d, path := findDeviceOfPath(path)
+	n[d] = deviceNeed{path, n[d].bytes + bytes}
+}
+
+// measureBackup returns the space that a base backup needs in dir and in the tablespaces' directories.
+func (j *job) measureBackup(ctx context.Context, dir string, tablespaces []tablespace) (spaceNeed, error) {
 	size, err := j.leader.sumDatabaseSizes(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	omitted := j.leader.sumOmittedSizes(ctx, j.major)
 	for _, bytes := range omitted {
 		size -= min(size, bytes)
 	}
-	need, freed := make(map[uint64]uint64), make(map[uint64]uint64) // by device
-	at := make(map[uint64]string)
+	need := make(spaceNeed)
 	for _, s := range tablespaces {
-		d, path := findDeviceOfPath(s.localDir)
 		copied := s.size - min(s.size, omitted[filepath.Base(s.link)])
-		need[d] += copied
-		at[d] = path
+		need.add(s.localDir, copied)
 		size -= min(size, copied)
 	}
-	d, path := findDeviceOfPath(dir)
-	need[d] += size
-	at[d] = path
+	need.add(dir, size)
+	return need, nil
+}
+
+// checkFits fails if the space is not free, even after the given paths have been deleted.
+func (n spaceNeed) checkFits(deleted ...string) error {
+	freed := make(map[uint64]uint64)
 	for _, path := range deleted {
 		d, _ := findDeviceOfPath(path)
 		freed[d] += findSize(path)
 	}
-	for d, path := range at {
-		free, err := findFreeSpace(path)
+	for d, need := range n {
+		free, err := findFreeSpace(need.path)
 		if err != nil {
 			return err
 		}
-		if free += freed[d]; free < need[d] {
-			return fmt.Errorf("not enough disk space: %d MB are needed in %s, but only %d MB are free", need[d]>>20, path, free>>20)
+		if free += freed[d]; free < need.bytes {
+			return fmt.Errorf("not enough disk space: %d MB are needed in %s, but only %d MB are free", need.bytes>>20, need.path, free>>20)
 		}
 	}
 	return nil
+}
+
+// checkDiskSpace fails if a base backup does not fit into dir and the tablespaces' directories.
+func (j *job) checkDiskSpace(ctx context.Context, dir string, tablespaces []tablespace) error {
+	need, err := j.measureBackup(ctx, dir, tablespaces)
+	return cmp.Or(err, need.checkFits())
 }
 
 // findSize returns the size of the readable files at and below path.
