@@ -220,7 +220,8 @@ func (j *job) createNewDirs(dirs []string) (created []string, err error) {
 // runBaseBackup runs pg_basebackup. If walDir is not empty, pg_wal becomes a link to it.
 func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces []tablespace) error {
 	// With a slot of its own, pg_basebackup reports a flush LSN, and so can become a synchronous standby.
-	args := []string{"--pgdata=" + dir, "--checkpoint=fast", "--write-recovery-conf", "--no-slot"}
+	// --write-recovery-conf would store the password, even one from a password file.
+	args := []string{"--pgdata=" + dir, "--checkpoint=fast", "--no-slot"}
 	if j.NoSync {
 		args = append(args, "--no-sync")
 	}
@@ -245,7 +246,7 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 	if err != nil {
 		return err
 	}
-	warnings, err := checkSkippedFiles(out)
+	warnings, err := checkSkippedFiles(out, os.DirFS(dir))
 	for _, warning := range warnings {
 		j.Log.Warn("the base backup omits a symbolic link or other special file", "warning", warning)
 	}

@@ -3,6 +3,7 @@ package rejoin
 import (
 	"cmp"
 	"fmt"
+	"io/fs"
 	"os"
 	"regexp"
 	"slices"
@@ -16,9 +17,9 @@ import (
 var (
 	// skippedFile matches such a warning, if the leader's messages are in English.
 	skippedFile = regexp.MustCompile(`skipping special file ".*"`)
-	// skippedData matches, in any language, a path that holds relations or the state of transactions.
-	skippedData = regexp.MustCompile(`(\./(?:base|global|pg_xact|pg_multixact|pg_commit_ts|pg_twophase)|PG_\d+_\d+)` +
-		`(?:/(?:[0-9A-F][\w.]*|offsets|members|pg_control|pg_filenode\.map|PG_VERSION))*(?:[^\w./-]|$)`)
+	// dataPath matches a path that holds relations or the state of transactions.
+	dataPath = regexp.MustCompile(`((?:\./(?:base|global|pg_xact|pg_multixact|pg_commit_ts|pg_twophase)|PG_\d+_\d+)` +
+		`(?:/(?:[0-9A-F][\w.]*|offsets|members|pg_control|pg_filenode\.map|PG_VERSION))*)(?:[^\w./-]|$)`)
 )
 
 // withWarnings returns a connection string with which the leader sends warnings, whatever its client_min_messages is.
@@ -29,9 +30,10 @@ func withWarnings(c pgops.Conninfo) pgops.Conninfo {
 
 // checkSkippedFiles reads the output of a pg_basebackup that has succeeded. It fails if the copy lacks data, and
 // otherwise returns the warnings about other files.
-func checkSkippedFiles(output string) (warnings []string, err error) {
+func checkSkippedFiles(output string, backup fs.FS) (warnings []string, err error) {
 	for line := range strings.Lines(output) {
-		if skippedData.MatchString(line) {
+		// A warning in another language may be about a file that was copied, such as one that ends in a partial page.
+		if m := dataPath.FindStringSubmatch(line); m != nil && (skippedFile.MatchString(line) || !hasDataPath(backup, m[1])) {
 			return nil, fmt.Errorf("the base backup lacks data that is behind a symbolic link on the leader; "+
 				"move that data back, and use a tablespace instead: %s", strings.TrimSpace(line))
 		}
@@ -40,4 +42,14 @@ func checkSkippedFiles(output string) (warnings []string, err error) {
 	warnings = slices.Compact(slices.Sorted(slices.Values(skippedFile.FindAllString(output, -1))))
 	isAgentsLink := func(warning string) bool { return strings.Contains(warning, `"./standby.signal"`) }
 	return slices.DeleteFunc(warnings, isAgentsLink), nil
+}
+
+// hasDataPath reports whether a match of dataPath exists in the backup's data directory, or in one of its tablespaces.
+func hasDataPath(backup fs.FS, path string) bool {
+	pattern, inDataDir := strings.CutPrefix(path, "./")
+	if !inDataDir {
+		pattern = "pg_tblspc/*/" + path
+	}
+	found, _ := fs.Glob(backup, pattern) // the pattern is valid
+	return len(found) > 0
 }

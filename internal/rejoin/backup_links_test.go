@@ -5,12 +5,18 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func TestSkippedFiles(t *testing.T) {
+	backup := fstest.MapFS{"base/5/16387": {}, "pg_tblspc/9/PG_15_202209061/5/16390": {}}
 	for line, lacksData := range map[string]bool{
+		`WARNING:  could not verify checksum in file "./base/5/16387"`:      false,
+		`WARNUNG:  Prüfsumme in Datei »/t/PG_15_202209061/5/16390«`:         false,
+		`WARNING:  skipping special file "/u/PG_15_202209061/5"`:            true,
 		`WARNING:  skipping special file "./base"`:                          true,
 		`WARNING:  skipping special file "./base/16384"`:                    true,
 		`WARNING:  skipping special file "./base/5/16400.1"`:                true,
@@ -26,7 +32,7 @@ func TestSkippedFiles(t *testing.T) {
 		`NOTICE:  all required WAL segments have been archived`:             false,
 		`WARNING:  skipping special file "/mnt/PG_15_202209061/5/readme.1"`: false,
 	} {
-		if _, err := checkSkippedFiles(line + "\n"); (err != nil) != lacksData {
+		if _, err := checkSkippedFiles(line+"\n", backup); (err != nil) != lacksData {
 			t.Errorf("%s: %v", line, err)
 		}
 	}
@@ -52,4 +58,23 @@ func TestCopyThatLacksALinkedDatabaseIsDiscarded(t *testing.T) {
 	must(t, os.Remove(dir))
 	must(t, os.Rename(moved, dir))
 	must(t, u.newRejoin(n, leader).Clone(soon(t), o))
+}
+
+func TestCloneStoresNoPasswordFromAPasswordFile(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, n.Stop(pgcluster.Fast))
+	for _, e := range mustValue(os.ReadDir(n.DataDir())) {
+		must(t, os.RemoveAll(filepath.Join(n.DataDir(), e.Name())))
+	}
+	r := u.newRejoin(n, leader)
+	passfile := n.DataDir() + ".pgpass"
+	must(t, (&localServer{Rejoin: r, data: leader.DataDir()}).writeFile(passfile, []byte("*:*:*:*:secret\n")))
+	r.Source = append(mustValue(parseLeaderConninfo(r.Source)).Without("password"), pgops.Keyword{Name: "passfile", Value: passfile}).String()
+	must(t, r.Clone(soon(t), CloneOptions{Name: "new", NoStart: true}))
+	conf := string(mustValue(os.ReadFile(filepath.Join(n.DataDir(), autoConf))))
+	if strings.Contains(conf, "secret") || strings.Contains(conf, "client_min_messages") || !strings.Contains(conf, passfile) {
+		t.Errorf("want only the password file in:\n%s", conf)
+	}
 }

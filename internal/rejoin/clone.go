@@ -84,9 +84,8 @@ var errCopyRequested = errors.New("a new copy was requested")
 const noDelay = "0s"
 
 // repeatZeroDelay returns a line that keeps the given postgresql.auto.conf overriding an apply delay, if it does so.
-func repeatZeroDelay(path string) (line string) {
-	conf, _ := os.ReadFile(path) // the caller writes to it
-	for l := range strings.Lines(string(conf)) {
+func repeatZeroDelay(conf string) (line string) {
+	for l := range strings.Lines(conf) {
 		if m := settingLine.FindStringSubmatch(l); m != nil && strings.EqualFold(m[1], "recovery_min_apply_delay") {
 			if line = ""; m[2] == "0" { // the last one counts
 				line = formatSetting(m[1], noDelay)
@@ -170,8 +169,8 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		err = os.Chmod(h.data, 0o750)
 	}
 	if err == nil {
-		conf := filepath.Join(newDir, autoConf)
-		err = h.appendToFile(conf, repeatZeroDelay(conf)+settings+formatSetting("primary_slot_name", r.Slot))
+		source := formatSetting("primary_conninfo", info.Without("dbname").String())
+		err = h.configureCopy(newDir, source+settings+formatSetting("primary_slot_name", r.Slot))
 	}
 	if err != nil {
 		return errors.Join(addCancelCause(ctx, err), os.RemoveAll(newDir))
@@ -181,6 +180,17 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		return err
 	}
 	return j.moveCopyIntoPlace(newDir)
+}
+
+// configureCopy makes a base backup a follower, with the given lines after the leader's settings.
+func (h *localServer) configureCopy(dir, lines string) error {
+	path := filepath.Join(dir, autoConf)
+	conf, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	conf = append(conf, "\n"+repeatZeroDelay(string(conf))+lines...)
+	return errors.Join(h.writeFile(path, conf), h.writeFile(filepath.Join(dir, "standby.signal"), nil))
 }
 
 // clearEmptiedDir removes an unfinished copy, and what an agent wrote while someone was emptying the data
