@@ -176,5 +176,5 @@ func (a *agent) observeServer() {
 	server := readServerState(a.Data)
 	g, _ := readGuard(a.Data, a.Node)
 	server.noCheckpointOn = g.NoCheckpointOn
-	a.update(func(s *state) bool { return s.recordServerState(server, readAt) })
+	a.update(func(s *state) bool { return s.recordServerState(server, readAt, time.Now()) })
 }

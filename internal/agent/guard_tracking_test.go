@@ -29,11 +29,11 @@ func TestServerWithoutAnOrderDoesNotDefineTheCluster(t *testing.T) {
 	for _, ordered := range []bool{false, true} {
 		now, other := time.Now(), serverState{pid: 7, ready: true, system: 2}
 		s := state{lastSystem: 1}
-		s.recordServerState(other, now)
+		s.recordServerState(other, now, now)
 		if ordered {
 			s.orderedAt = now.Add(time.Second)
 		}
-		if s.recordServerState(other, now.Add(2*time.Second)); s.holdsOtherCluster() == ordered {
+		if s.recordServerState(other, now.Add(2*time.Second), now.Add(2*time.Second)); s.holdsOtherCluster() == ordered {
 			t.Errorf("with an order: %v; the cluster is %d", ordered, s.lastSystem)
 		}
 	}

@@ -294,8 +294,8 @@ func TestNewAgentWaitsLongerForItsFirstLease(t *testing.T) {
 	now := time.Now()
 	for _, promoted := range []bool{false, true} {
 		s := state{active: true, verified: true, timeout: 3 * time.Second}
-		s.recordServerState(serverState{pid: 9, writable: !promoted}, now)
-		s.recordServerState(serverState{pid: 9, writable: true}, now)
+		s.recordServerState(serverState{pid: 9, writable: !promoted}, now, now)
+		s.recordServerState(serverState{pid: 9, writable: true}, now, now)
 		early, _ := s.explainFence(now.Add(1200 * time.Millisecond))
 		if late, _ := s.explainFence(now.Add(1500 * time.Millisecond)); (early != "") != promoted || late == "" {
 			t.Errorf("promoted = %t: %q, then %q", promoted, early, late)
@@ -508,6 +508,21 @@ func TestOnlyTheLeadersOwnPostmasterIsUntouched(t *testing.T) {
 		}
 		if pid != c.want {
 			t.Errorf("%s: got %d, want %d", name, pid, c.want)
+		}
+	}
+}
+
+// A request that is built while the promoted server's state is being read still describes a follower.
+func TestFenceForAFollowerDoesNotApplyAfterItsPromotion(t *testing.T) {
+	start := time.Now()
+	at := func(ms time.Duration) time.Time { return start.Add(ms * time.Millisecond) }
+	for sent, fenced := range map[time.Duration]bool{15: false, 25: true} {
+		s := state{verified: true, timeout: 3 * time.Second}
+		s.recordServerState(serverState{pid: 9}, start, start)
+		s.recordServerState(serverState{pid: 9, writable: true}, at(10), at(20))
+		s.recordResponse(agentproto.Response{Coordinator: true, Promote: true, Fence: "another server is the leader"}, at(sent), at(30))
+		if why, _ := s.explainFence(at(30)); (why != "") != fenced {
+			t.Errorf("sent after %d ms: %q", sent, why)
 		}
 	}
 }

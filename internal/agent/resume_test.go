@@ -26,7 +26,7 @@ func TestRecoveryInPlaceEndsWithItsLease(t *testing.T) {
 func TestRepeatedOrderWakesTheFenceOnceTheServerIsWritable(t *testing.T) {
 	now := time.Now()
 	s := state{order: agentproto.Response{Coordinator: true, Promote: true, Fence: "chosen"}, orderedAt: now}
-	s.recordServerState(serverState{pid: 1, writable: true}, now)
+	s.recordServerState(serverState{pid: 1, writable: true}, now, now)
 	for _, want := range []bool{true, false} {
 		if now = now.Add(time.Millisecond); s.recordResponse(s.order, now, now) != want {
 			t.Errorf("the order wakes the fence: %v, want %v", !want, want)

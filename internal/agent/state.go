@@ -29,7 +29,7 @@ type state struct {
 
 	server        serverState
 	serverReadAt  time.Time // when the reading of server began
-	serverChanged time.Time // when the server last started, stopped or became writable
+	serverChanged time.Time // when a start, a stop or a promotion was last recorded; only later requests report it
 	firstSeen     bool      // the server has not changed since the agent started
 	lastPID       int       // the postmaster that was last seen
 	lastSystem    uint64    // the system identifier of the last running server that got an order, or 0
@@ -89,13 +89,13 @@ func (s *state) hasCurrentOrder(now time.Time) bool {
 func (s *state) holdsOtherCluster() bool { return s.lastSystem != 0 && s.server.system != s.lastSystem }
 
 // recordServerState stores the server's state, and reports whether it has changed.
-func (s *state) recordServerState(server serverState, readAt time.Time) bool {
+func (s *state) recordServerState(server serverState, readAt, now time.Time) bool {
 	if readAt.Before(s.serverReadAt) {
 		return false
 	}
 	was := s.server
 	if s.serverChanged.IsZero() || server.pid != was.pid || server.writable != was.writable {
-		s.serverChanged, s.firstSeen = readAt, s.serverChanged.IsZero()
+		s.serverChanged, s.firstSeen = now, s.serverChanged.IsZero()
 	}
 	s.lastPID = cmp.Or(server.pid, s.lastPID)
 	if server.ready && s.orderedAt.After(s.serverChanged) { // a proxy refuses the requests about another cluster
