@@ -25,6 +25,9 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	if request.System != 0 && request.System != in.systemID() { // the timelines of two clusters cannot be compared
 		timeline = 0
 	}
+	if request.CannotFence && c != nil && c.Phase == Promotion { // it may see a copy, whose lease would delay the promotion
+		timeline = 0
+	}
 	shuttingDown := c != nil && c.Phase == Fence && c.ShutDownAt != 0
 	response := agentproto.Response{
 		Coordinator: true, Promote: true, Timeout: in.Timeout, Maintenance: in.Maintenance,

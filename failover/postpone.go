@@ -119,7 +119,7 @@ func (in *Input) explainMissingStandbys(candidate *Node) string {
 // canBecomeStandby reports whether n would stream from a new leader without an operator's help.
 func (in *Input) canBecomeStandby(n *Node) bool {
 	switch {
-	case n.Dead:
+	case n.Dead, n.awaitsManualRejoin():
 		return false
 	case n.isReachable() && in.inCluster(n) && n.Follower && !in.needsRejoin(n):
 		return true

@@ -16,7 +16,7 @@ func (in *Input) adviseOnRejoin(n *Node, leader string) string {
 	switch {
 	case in.isManagedByPatroni():
 		return PatroniRejoinAdvice
-	case n.isReportedAsRival() && n.AgentProblem != "": // its agent asks for an operator
+	case n.awaitsManualRejoin():
 	case n.Agent && in.Mode == Promote && in.Maintenance:
 		return "its agent will rejoin it after the maintenance window; until then, " + RejoinCommand(n.Address, leader)
 	case n.Agent && in.Mode == Promote:

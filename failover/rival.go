@@ -28,6 +28,9 @@ func (in *Input) isRival(n *Node) bool {
 // The report of an agent that is gone may be outdated.
 func (n *Node) isReportedAsRival() bool { return n.Agent && n.WasRival }
 
+// awaitsManualRejoin reports whether n is a former rival that its agent leaves to an operator.
+func (n *Node) awaitsManualRejoin() bool { return n.isReportedAsRival() && n.AgentProblem != "" }
+
 // hasLed reports whether n is known to have accepted writes on its present timeline.
 func (n *Node) hasLed() bool { return n.Wrote != 0 || n.isReportedAsRival() }
 
@@ -51,26 +54,30 @@ func (in *Input) findPromotedRival() *Node {
 	return nil
 }
 
-// mayRivalReplaceTarget reports whether a promoted rival would keep the chosen follower from being promoted. Its agent
-// then does not fence it. An undisturbed switchover replaces a healthy leader, so it fences the rival instead.
-func (in *Input) mayRivalReplaceTarget() bool {
+// doesTargetYieldToRival reports whether a promoted rival keeps the coordinator from asking the chosen follower. An
+// undisturbed switchover replaces a healthy leader, so it fences the rival instead.
+func (in *Input) doesTargetYieldToRival() bool {
 	c := in.Decree.Change
 	n := in.nodeAt(c.Target)
-	if n == nil || !n.isReachable() || !n.Follower || c.Trigger == Switchover && in.Requests.Known {
-		return false
-	}
-	return (in.Requests.Run == 0 || in.hasRestartedSinceRequest(n)) && !n.hasRunningHook() && !in.hasPromoteHookSucceeded(n)
+	return n != nil && n.isReachable() && n.Follower && !(c.Trigger == Switchover && in.Requests.Known)
+}
+
+// mayRivalReplaceTarget reports whether, in addition, no request to promote that follower is known to be pending.
+// A rival's agent then does not fence it.
+func (in *Input) mayRivalReplaceTarget() bool {
+	n := in.nodeAt(in.Decree.Change.Target)
+	return in.doesTargetYieldToRival() && (in.Requests.Run == 0 || in.hasRestartedSinceRequest(n)) && !n.hasRunningHook() && !in.hasPromoteHookSucceeded(n)
 }
 
 // findRivalOfTarget returns the promoted rival that keeps the chosen follower from being promoted, or nil.
 // A rival that is suspended does not answer, but may have accepted writes before.
 func (in *Input) findRivalOfTarget() *Node {
-	if !in.mayRivalReplaceTarget() {
+	if !in.doesTargetYieldToRival() {
 		return nil
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if (in.isPromotedRival(n) || n.agentLeads > in.Decree.Timeline && !n.Dead) && !in.isServerAt(n, in.Decree.Change.Target) {
+		if (in.isPromotedRival(n) || n.Agent && n.agentLeads > in.Decree.Timeline && !n.Dead) && !in.isServerAt(n, in.Decree.Change.Target) {
 			return n
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -599,12 +600,14 @@ func TestRivalKeepsItsFollowersUnlessTheLeaderAnswers(t *testing.T) {
 // A blocked promotion may become possible again after an operator has promoted another follower.
 func TestTargetIsNotPromotedBesideARival(t *testing.T) {
 	for name, c := range map[string]struct {
-		newCoordinator, suspended, stopped bool
-		leader                             string
+		newCoordinator, suspended, stopped, unverified, hooked bool
+		leader                                                 string
 	}{
 		"the target was never asked":    {leader: "n3:5432"},
 		"it may have been asked":        {newCoordinator: true},
 		"the rival is suspended":        {newCoordinator: true, suspended: true},
+		"a hook has had no effect":      {newCoordinator: true, hooked: true},
+		"the agent may see a copy":      {newCoordinator: true, suspended: true, unverified: true, leader: "n2:5432"},
 		"control: the rival is stopped": {newCoordinator: true, stopped: true, leader: "n2:5432"},
 	} {
 		w := newWorld(t, 3, 3)
@@ -621,15 +624,33 @@ func TestTargetIsNotPromotedBesideARival(t *testing.T) {
 		w.checkServers()
 		w.injectBug = func(in *Input) {
 			if c.suspended {
-				in.Nodes[2].agentLeads = 2
+				in.Nodes[2].Agent, in.Nodes[2].agentLeads = !c.unverified, 2
+			}
+			if c.hooked {
+				in.Nodes[1].hook.promoteSucceededIn = in.Decree.Epoch
 			}
 		}
-		last := w.runUntilStable()
-		if w.decree.Leader != c.leader {
-			t.Fatalf("%s: leader %q, want %q; last %+v", name, w.decree.Leader, c.leader, last)
+		in := w.buildInput()
+		w.injectBug(&in)
+		fence := in.buildAgentResponse(&in.Nodes[2], agentproto.Request{Timeline: 2, CannotFence: c.unverified}, in.Now).Fence
+		if (fence != "") != (c.unverified || c.hooked) {
+			t.Errorf("%s: the fence is %q", name, fence)
 		}
-		if in := w.buildInput(); c.leader == "" && (!last.Blocked || in.explainAgentFence(&in.Nodes[2], 2, in.Now) != "") {
-			t.Errorf("%s: want a blocked step, and no fence for the rival; last %+v", name, last)
+		last := w.runUntilStable()
+		if w.decree.Leader != c.leader || last.Blocked != (c.leader == "") {
+			t.Errorf("%s: leader %q, want %q; last %+v", name, w.decree.Leader, c.leader, last)
+		}
+	}
+}
+
+func TestRivalThatAwaitsAnOperatorIsNoStandby(t *testing.T) {
+	in := newAgentInput()
+	n := &in.Nodes[2]
+	n.Agent, n.WasRival, n.Failed, n.Down = true, true, "connection refused", in.Now
+	for problem, rejoins := range map[string]bool{"": true, "run lsnproxy rejoin": false} {
+		n.AgentProblem = problem
+		if advice := in.adviseOnRejoin(n, in.Decree.Leader); in.canBecomeStandby(n) != rejoins || strings.HasPrefix(advice, "its agent will") != rejoins {
+			t.Errorf("with the problem %q: %q", problem, advice)
 		}
 	}
 }
