@@ -85,7 +85,7 @@ func (j *job) isRedundant() bool {
 // checkRoom fails if a base backup does not fit, even after all that makeRoom may remove. It returns the space
 // that the copy needs, and whether the server's own data may be deleted.
 func (j *job) checkRoom(ctx context.Context, inside bool, spaces []tablespace) (need spaceNeed, mayDelete bool, err error) {
-	mayDelete = j.DeleteRedundant && j.isRedundant() || inside && j.Keep <= 0 || j.hasDeletedData()
+	mayDelete = inside && j.Keep <= 0 || j.hasDeletedData()
 	if inside && !mayDelete {
 		return nil, false, fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
 	} else if inside {
@@ -96,6 +96,8 @@ func (j *job) checkRoom(ctx context.Context, inside bool, spaces []tablespace) (
 		return need, false, err
 	}
 	deleted, err := j.listPrunedPaths(j.countOlderDirsToKeep())
+	// After a restore or pg_resetwal, all followers seem to have only fallen behind, and none streams.
+	mayDelete = mayDelete || j.DeleteRedundant && j.isRedundant() && j.leader.hasStreamingFollower(ctx)
 	if mayDelete = mayDelete && j.checkDestinations(spaces, false) == nil; mayDelete {
 		deleted = append(deleted, j.listBulkyPaths()...)
 	}

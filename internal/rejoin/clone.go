@@ -105,6 +105,9 @@ func (o CloneOptions) formatSettings() (lines string, err error) {
 		if m == nil {
 			return "", fmt.Errorf("invalid setting %q: expected NAME=VALUE", pair)
 		}
+		if strings.EqualFold(m[1], "primary_slot_name") {
+			return "", errors.New("name the replication slot with --slot instead of --set")
+		}
 		if strings.EqualFold(m[1], "recovery_min_apply_delay") && m[2] == "0" {
 			m[2] = noDelay
 		}

@@ -129,6 +129,9 @@ func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
 			c = append(c, pgops.Keyword{Name: d.name, Value: value})
 		}
 	}
+	if file, err := filepath.Abs(c.Get("passfile")); err == nil && c.Get("passfile") != "" { // the server has another working directory
+		c = append(c.Without("passfile"), pgops.Keyword{Name: "passfile", Value: file})
+	}
 	home, err := os.UserHomeDir()
 	if file := filepath.Join(home, ".pgpass"); err == nil && c.Get("password") == "" && c.Get("passfile") == "" {
 		if _, err := os.Stat(file); err == nil {

@@ -77,3 +77,33 @@ func TestKeptDataDirIsRemovedOnlyIfThatMakesRoom(t *testing.T) {
 		return os.Rename(kept, j.data)
 	}))
 }
+
+func TestAgentDeletesDataOnlyIfSpaceIsShortAndAnotherFollowerStreams(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, nil)
+	leader, n, other := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, leader, "GRANT pg_monitor TO rewind")
+	u.insert(leader, "first")
+	u.awaitRows(other, leader)
+	must(t, n.Stop(pgcluster.Fast))
+	r := u.newRejoin(n, leader)
+	r.DeleteRedundant = true
+	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
+		j.mayHaveUniqueData = false // as the comparison would find
+		if _, _, err := j.checkRoom(ctx, true, nil); err == nil || !strings.Contains(err.Error(), "mount point") {
+			t.Errorf("on a mount point: %v", err)
+		}
+		size := 2 * int64(mustValue(findFreeSpace(n.DataDir())))
+		must(t, errors.Join(leader.WriteFile("base/1/sparse", nil), os.Truncate(leader.DataDir()+"/base/1/sparse", size)))
+		must(t, errors.Join(n.WriteFile("base/1/sparse", nil), os.Truncate(n.DataDir()+"/base/1/sparse", 2*size)))
+		if _, mayDelete, err := j.checkRoom(ctx, false, nil); !mayDelete || err != nil {
+			t.Errorf("beside another follower: %v, %v", mayDelete, err)
+		}
+		must(t, other.Stop(pgcluster.Fast))
+		eventually(t, "no follower streams", func() bool { return tryQuery(leader, "SELECT count(*) FROM pg_stat_replication") == "0" })
+		if _, mayDelete, err := j.checkRoom(ctx, false, nil); mayDelete || err == nil {
+			t.Errorf("without one: %v, %v", mayDelete, err)
+		}
+		return nil
+	}))
+}

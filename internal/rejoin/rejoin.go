@@ -42,8 +42,8 @@ type Rejoin struct {
 	// its disk space is refused.
 	KeepAll bool
 
-	// DeleteRedundant lets a base backup delete a follower that has only fallen behind if space is short,
-	// even with KeepAll.
+	// DeleteRedundant lets a base backup delete a follower that has only fallen behind, even with KeepAll,
+	// if space is short and another follower streams from the leader.
 	DeleteRedundant bool
 
 	// MayDiscard, if not nil, is asked about each commit that the leader lacks. Unless it allows all of

@@ -126,3 +126,10 @@ func (s *leaderConn) sumOmittedSizes(ctx context.Context, major int) map[string]
 	}
 	return sizes
 }
+
+// hasStreamingFollower reports whether some follower replays the leader's WAL. Backups and proxies report no replay LSN.
+func (s *leaderConn) hasStreamingFollower(ctx context.Context) (yes bool) {
+	err := s.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_replication r WHERE state = 'streaming' AND replay_lsn IS NOT NULL
+ AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND slot_type = 'logical'))`).Scan(&yes)
+	return err == nil && yes
+}
