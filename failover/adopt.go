@@ -123,21 +123,6 @@ func (in *Input) hasAdoptableRival() bool {
 	return trial.explainUnadoptable(rival) == ""
 }
 
-// adviseOnUnadoptedRival returns the commands that end a failover which a rival blocks.
-func (in *Input) adviseOnUnadoptedRival(rival *Node) string {
-	without := fmt.Sprintf("to continue without %s, stop it or run lsnproxy server dead %[1]s", rival.Address)
-	if in.hasConflictingHistory(rival) {
-		return without + "; " + takeClusterBackAdvice
-	}
-	adopt := "to make it the leader and lose what it lacks, run lsnproxy server adopt " + rival.Address + " --accept-data-loss"
-	if !slices.ContainsFunc(in.Nodes, func(n Node) bool {
-		return n.Address != rival.Address && !(n.isReachable() && isOnTimelineOf(&n, rival))
-	}) {
-		return "every other node follows it, so the proxies' record may be outdated, or the nodes are a copy of the cluster; " + adopt
-	}
-	return without + "; " + adopt
-}
-
 // takeClusterBackAdvice is for a server whose WAL has the same file names as other WAL in the followers and in the archive.
 const takeClusterBackAdvice = `to keep its data, do not promote it again, but see "Keep the data of one server" in docs/disaster-recovery.md`
 

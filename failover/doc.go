@@ -37,6 +37,7 @@
 //
 //	plan.go         types and Next
 //	rival.go        servers that accept writes although no coordinator has promoted them
+//	rival_blocking.go  a rival that blocks a leader change
 //	adopt.go        making such a server the leader
 //	node.go         a node's state; synchronous_standby_names
 //	leader_loss.go  deciding that the leader is lost, or back

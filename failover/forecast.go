@@ -139,7 +139,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		}
 		return "start " + s.Node
 	case in.Mode == Promote && in.findPromotedRival() != nil && (s.Phase == Choose || s.Phase == Maintained):
-		return in.adviseOnUnadoptedRival(in.findPromotedRival())
+		return in.adviseOnBlockingRival(in.findPromotedRival())
+	case in.Mode == Promote && c != nil && s.Phase == Choose && in.findRecordedRival() != nil:
+		return in.adviseOnBlockingRival(in.findRecordedRival())
 	case c == nil && in.Mode == Promote && in.findRivalOfStoredLeader() != nil:
 		if n := in.findRivalOfStoredLeader(); in.withStoredLeader().mayBeMovedLeader(n) {
 			return "add " + in.Stored.Leader + " to nodes again" + adviseOnMovedLeader(n)

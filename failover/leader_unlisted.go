@@ -108,7 +108,7 @@ func (in *Input) findFollowerOfUnlistedLeader() *Node {
 func (in *Input) adviseOnUnlistedLeader() string {
 	advice := fmt.Sprintf("add %s to nodes again; if it is permanently lost, run lsnproxy server dead %[1]s, which begins a failover", in.Decree.Leader)
 	if rival := in.findPromotedRival(); rival != nil {
-		return advice + "; " + in.adviseOnUnadoptedRival(rival)
+		return advice + "; " + in.adviseOnBlockingRival(rival)
 	}
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.mayBeMovedLeader(n) {

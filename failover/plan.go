@@ -132,6 +132,8 @@ type Change struct {
 	EndIsFinal bool `json:"end_is_final,omitempty"`
 	// Adopt is the rival that an operator has made the next leader, whatever it lacks.
 	Adopt string `json:"adopt,omitempty"`
+	// Rivals holds the addresses of the promoted rivals that were seen while the change was blocked.
+	Rivals []string `json:"rivals,omitempty"`
 	// AcceptSlotLoss repeats the field of a switchover's Wish.
 	AcceptSlotLoss bool `json:"accept_slot_loss,omitempty"`
 	// ShutDownAt is when a switchover told the former leader's agent to shut that server down, in
@@ -314,11 +316,11 @@ func Next(in Input) Step {
 	case c.Trigger == Observed && in.Mode == Observe:
 		return in.planAdoptExternalLeader()
 	case c.Phase == Promotion:
-		return in.endConflictFirst(in.planPromotion())
+		return in.recordRivalIfBlocked(in.endConflictFirst(in.planPromotion()))
 	case c.Trigger == Switchover:
 		return in.planSwitchover()
 	default:
-		return in.endConflictFirst(in.restoreStalledLeaderIfStuck(in.planFailover()))
+		return in.recordRivalIfBlocked(in.endConflictFirst(in.restoreStalledLeaderIfStuck(in.planFailover())))
 	}
 }
 

@@ -71,7 +71,7 @@ func (in *Input) adviseOnBlockedPromotion() string {
 	c := in.Decree.Change
 	n := in.nodeAt(c.Target)
 	if rival := in.findRivalOfTarget(); rival != nil {
-		return fmt.Sprintf("do not promote another server: run lsnproxy server adopt %s, or stop it and lose its commits", rival.Address)
+		return "do not promote another server; " + in.adviseOnBlockingRival(rival)
 	}
 	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 		if n != nil && n.Follower {

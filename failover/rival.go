@@ -54,36 +54,6 @@ func (in *Input) findPromotedRival() *Node {
 	return nil
 }
 
-// doesTargetYieldToRival reports whether a promoted rival keeps the coordinator from asking the chosen follower. An
-// undisturbed switchover replaces a healthy leader, so it fences the rival instead.
-func (in *Input) doesTargetYieldToRival() bool {
-	c := in.Decree.Change
-	n := in.nodeAt(c.Target)
-	return n != nil && n.isReachable() && n.Follower && !(c.Trigger == Switchover && in.Requests.Known)
-}
-
-// mayRivalReplaceTarget reports whether, in addition, no request to promote that follower is known to be pending.
-// A rival's agent then does not fence it.
-func (in *Input) mayRivalReplaceTarget() bool {
-	n := in.nodeAt(in.Decree.Change.Target)
-	return in.doesTargetYieldToRival() && (in.Requests.Run == 0 || in.hasRestartedSinceRequest(n)) && !n.hasRunningHook() && !in.hasPromoteHookSucceeded(n)
-}
-
-// findRivalOfTarget returns the promoted rival that keeps the chosen follower from being promoted, or nil.
-// A rival that is suspended does not answer, but may have accepted writes before.
-func (in *Input) findRivalOfTarget() *Node {
-	if !in.doesTargetYieldToRival() {
-		return nil
-	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if (in.isPromotedRival(n) || n.Agent && n.agentLeads > in.Decree.Timeline && !n.Dead) && !in.isServerAt(n, in.Decree.Change.Target) {
-			return n
-		}
-	}
-	return nil
-}
-
 // hasLeaderAnsweredSince reports whether the recorded leader has passed a health check, as the
 // leader, that began at or after the given time.
 func (in *Input) hasLeaderAnsweredSince(since topology.Instant) bool {

@@ -591,7 +591,7 @@ func TestRivalKeepsItsFollowersUnlessTheLeaderAnswers(t *testing.T) {
 		if !answers {
 			in.Nodes[0].Timeline = 2
 		}
-		if advice := in.adviseOnUnadoptedRival(&in.Nodes[1]); strings.Contains(advice, "server dead") != answers {
+		if advice := in.adviseOnBlockingRival(&in.Nodes[1]); strings.Contains(advice, "server dead") != answers {
 			t.Errorf("all nodes follow the rival: %v: %s", !answers, advice)
 		}
 	}
@@ -651,6 +651,35 @@ func TestRivalThatAwaitsAnOperatorIsNoStandby(t *testing.T) {
 		n.AgentProblem = problem
 		if advice := in.adviseOnRejoin(n, in.Decree.Leader); in.canBecomeStandby(n) != rejoins || strings.HasPrefix(advice, "its agent will") != rejoins {
 			t.Errorf("with the problem %q: %q", problem, advice)
+		}
+	}
+}
+
+func TestRivalThatHasBlockedAFailoverIsRemembered(t *testing.T) {
+	for _, hasBlocked := range []bool{true, false} {
+		w := newWorld(t, 3, 3)
+		w.checkServers()
+		w.servers[0].up, w.servers[2].priority = false, NeverPromote
+		w.promoteByHand(w.servers[2])
+		if w.advance(time.Second); hasBlocked {
+			w.runUntilStable()
+		}
+		w.servers[2].up = false
+		w.replaceCoordinator()
+		w.advance(time.Minute)
+		last := w.runUntilStable()
+		if last.Blocked != hasBlocked || (w.decree.Leader == "") != hasBlocked {
+			t.Fatalf("has blocked: %v; leader %q; last %+v", hasBlocked, w.decree.Leader, last)
+		}
+		if !hasBlocked {
+			continue
+		}
+		if advice := new(w.buildInput()).adviseOnBlockedStep(last); !strings.Contains(advice, "server dead n3:5432") {
+			t.Errorf("the advice is %q", advice)
+		}
+		w.injectBug = func(in *Input) { in.Nodes[2].Dead = true }
+		if last := w.runUntilStable(); w.decree.Leader != "n2:5432" {
+			t.Errorf("after the declaration: %+v", last)
 		}
 	}
 }
