@@ -18,8 +18,8 @@ var (
 	// skippedFile matches such a warning, if the leader's messages are in English.
 	skippedFile = regexp.MustCompile(`skipping special file ".*"`)
 	// dataPath matches a path that holds relations or the state of transactions.
-	dataPath = regexp.MustCompile(`((?:\./(?:base|global|pg_xact|pg_multixact|pg_commit_ts|pg_twophase)|PG_\d+_\d+)` +
-		`(?:/(?:[0-9A-F][\w.]*|offsets|members|pg_control|pg_filenode\.map|PG_VERSION))*)(?:[^\w./-]|$)`)
+	dataPath = regexp.MustCompile(`((?:\./(?:base|global|pg_xact|pg_multixact|pg_commit_ts|pg_twophase|pg_logical)|PG_\d+_\d+)` +
+		`(?:/(?:[0-9A-F][\w.]*|offsets|members|snapshots|mappings|pg_control|pg_filenode\.map|PG_VERSION))*)(?:[^\w./-]|$)`)
 )
 
 // withWarnings returns a connection string with which the leader sends warnings, whatever its client_min_messages is.
@@ -35,7 +35,7 @@ func checkSkippedFiles(output string, backup fs.FS) (warnings []string, err erro
 		// A warning in another language may be about a file that was copied, such as one that ends in a partial page.
 		if m := dataPath.FindStringSubmatch(line); m != nil && (skippedFile.MatchString(line) || !hasDataPath(backup, m[1])) {
 			return nil, fmt.Errorf("the base backup lacks data that is behind a symbolic link on the leader; "+
-				"move that data back, and use a tablespace instead: %s", strings.TrimSpace(line))
+				"move that data back and use a tablespace instead, or delete a link that is no longer used: %s", strings.TrimSpace(line))
 		}
 	}
 	// The leader repeats each warning if it has first estimated the size.

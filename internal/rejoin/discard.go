@@ -47,7 +47,7 @@ func (j *job) checkDivergedCommits(ctx context.Context, d divergence) error {
 		}
 		delete(onlyFlushes, r.xid)
 		c := DivergedCommit{d.history.timelineAt(r.start), d.branch, r.end, r.commitTime()}
-		if !only && !j.MayDiscard(c) {
+		if (!only || r.commitsSubtransactions()) && !j.MayDiscard(c) {
 			if refused++; refused == 1 {
 				first = c
 			}

@@ -508,3 +508,21 @@ func TestFailedRejoinOfAPrimaryIsRemembered(t *testing.T) {
 		t.Error("it is remembered after a rejoin")
 	}
 }
+
+func TestOnlyAnEmptyMessageCountsAsAFlush(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	const flush = "SELECT pg_logical_emit_message(true, '', '')"
+	query(t, old, flush)
+	query(t, old, "SELECT pg_logical_emit_message(true, 'a', '')")
+	query(t, old, "BEGIN; "+flush+"; SAVEPOINT s; INSERT INTO orders VALUES ('hidden'); COMMIT")
+	must(t, old.Stop(pgcluster.Fast))
+	r := u.newRejoin(old, leader)
+	r.MayDiscard = func(DivergedCommit) bool { return false }
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), ": 2 after") {
+		t.Errorf("want two commits: %v", err)
+	}
+}

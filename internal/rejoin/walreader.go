@@ -189,8 +189,17 @@ func (r walRecord) changedDatabase(major int) uint32 {
 	return binary.NativeEndian.Uint32(r.prefix[at+4:]) // the tablespace comes first
 }
 
-// isEmptyMessage reports whether the record is a logical message without content.
-func (r walRecord) isEmptyMessage() bool { return r.resourceManager == 21 && r.size <= 64 }
+// isEmptyMessage reports whether the record is a logical message without prefix or content.
+func (r walRecord) isEmptyMessage() bool {
+	const emptySize = 24 + 1 // xl_logical_message, and the zero byte that ends the prefix
+	return r.resourceManager == 21 && int(r.size) == recordHeaderSize+r.mainDataOffset()+emptySize
+}
+
+// commitsSubtransactions reports whether a commit record lists subtransactions. The flags follow the time.
+func (r walRecord) commitsSubtransactions() bool {
+	const hasInfo, hasSubtransactions = 0x80, 0x02
+	return r.kind&hasInfo != 0 && binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+8:])&hasSubtransactions != 0
+}
 
 // mainDataOffset returns where in prefix the main data of a record without block references begins. It follows the
 // optional replication origin (253) and top-level transaction (252), and a short (255) or long (254) length.
