@@ -9,10 +9,11 @@ import (
 // blocked therefore waits for an operator's command, even if the rival crashes or its agent stops it.
 
 // recordRivalIfBlocked returns a Step that adds a promoted rival to the leader change if next is blocked, or else next.
+// It leaves out a rival that was made read-only beside the healthy leader.
 func (in *Input) recordRivalIfBlocked(next Step) Step {
 	c := *in.Decree.Change
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; next.Blocked && in.isPromotedRival(n) && !in.isServerAt(n, c.Target) && !slices.Contains(c.Rivals, n.Address) {
+		if n := &in.Nodes[i]; next.Blocked && in.isPromotedRival(n) && !n.Fenced && !in.isServerAt(n, c.Target) && !slices.Contains(c.Rivals, n.Address) {
 			c.Rivals = append(slices.Clone(c.Rivals), n.Address)
 			return in.newLeaderRecordStep(next.Phase, "", in.Decree.Timeline, &c, "%s", in.describeRival(n))
 		}

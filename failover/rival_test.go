@@ -683,3 +683,30 @@ func TestRivalThatHasBlockedAFailoverIsRemembered(t *testing.T) {
 		}
 	}
 }
+
+func TestReadOnlyRivalBlocksOnlyWhileItRuns(t *testing.T) {
+	w := newWorldWithStaleFollower(t)
+	w.servers[2].priority = NeverPromote
+	w.promoteByHand(w.servers[2])
+	w.advance(time.Second)
+	w.runUntilStable()
+	for _, stopped := range []int{0, 2} {
+		w.servers[stopped].up = false
+		w.advance(time.Minute)
+		if last := w.runUntilStable(); last.Blocked != (stopped == 0) {
+			t.Errorf("after server %d has stopped: %+v", stopped, last)
+		}
+	}
+}
+
+func TestAdviceToStartALeaderThatItsAgentLeavesStopped(t *testing.T) {
+	for problem, recipe := range map[string]bool{"": false, "the archive has WAL that the server did not write": true} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		old := in.nodeAt(in.Decree.Change.Old)
+		old.Failed, old.Agent, old.AgentProblem = "connection refused", true, problem
+		if advice := in.adviseOnBlockedStep(Step{Phase: Choose, Blocked: true}); strings.Contains(advice, "Start the leader yourself") != recipe {
+			t.Errorf("with the problem %q: %q", problem, advice)
+		}
+	}
+}
