@@ -55,3 +55,12 @@ func TestFilesAreKeptOnAnotherMount(t *testing.T) {
 		}
 	}
 }
+
+func TestServerGetsNoSettingsOfTheLeader(t *testing.T) {
+	own, backup := t.TempDir(), t.TempDir()
+	must(t, os.WriteFile(filepath.Join(backup, autoConf), []byte("port = 5442\n"), 0o600))
+	must(t, (&localServer{Rejoin: &Rejoin{NoSync: true}, data: own}).copyServerSpecificFiles(own, backup))
+	if _, err := os.Stat(filepath.Join(backup, autoConf)); !os.IsNotExist(err) {
+		t.Errorf("the leader's file remains: %v", err)
+	}
+}

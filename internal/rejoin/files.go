@@ -38,7 +38,7 @@ func (h *localServer) copyServerSpecificFiles(from, to string) error {
 	entries, err := os.ReadDir(to)
 	for _, e := range entries {
 		isRecord := strings.HasPrefix(e.Name(), OwnFilePrefix) && isServerSpecificFile(e.Name())
-		if isRecord || filepath.Ext(e.Name()) == ".conf" && e.Name() != autoConf {
+		if isRecord || filepath.Ext(e.Name()) == ".conf" {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(to, e.Name())))
 		}
 	}
