@@ -88,7 +88,9 @@ func (s *Server) wasClientTerminated(ctx context.Context, home homeBackend, addr
 	if _, leased := s.leaderEpochIfWritable(home.node); leased && s.options().Mandate != nil {
 		return true // no other node can lead while the write lease lasts
 	}
-	s.awaitHealthChecksSince(ctx, lostAt) // a follower may have been promoted just now
+	// A follower may have been promoted just now. It replaces the leader only after a later check of that.
+	s.awaitHealthChecksSince(ctx, lostAt)
+	s.awaitHealthChecksSince(ctx, topology.Now())
 	if isFormerLeader(s.board.View(), home.node) {
 		return false
 	}

@@ -64,6 +64,22 @@ func TestClientsOutliveFormerLeader(t *testing.T) {
 	}
 }
 
+// The leader stays while its latest health check is older than the first one that showed the promotion.
+func TestClientOutlivesSlowFormerLeader(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	p := startProxy(t, c, func(s *settings) { useLinks(s); s.watch.Interval = time.Minute })
+	p.awaitFollowers(t, 1)
+	client := p.connect(t, "")
+	direct := connectDirect(t, c.Nodes()[0])
+	pgtest.Must(t, c.WaitStreaming(t.Context()))
+	p.links[0].SetDelay(50 * time.Millisecond)
+	pgtest.Must(t, c.Nodes()[1].Promote(t.Context()))
+	terminateBackendOf(t, direct, client)
+	eventually(t, "the new leader", func() bool { return p.board.View().Leader == 1 })
+	mustExec(t, client, "select pg_current_xact_id()")
+}
+
 // TestTerminationWithoutWriteLease checks a proxy that cannot know whether the leader has been
 // replaced. A termination ends the client, unless the server has been made read-only.
 func TestTerminationWithoutWriteLease(t *testing.T) {
