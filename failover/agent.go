@@ -153,6 +153,9 @@ func (r *agentRecord) recordRequest(request agentproto.Request, now topology.Ins
 	if request.Timeline != r.latest.Timeline {
 		r.writableSince = now
 	}
+	if request.Timeline != 0 && !request.CannotFence { // an agent that cannot fence may see a copy
+		r.led = leadership{request.Timeline, now}
+	}
 	awaited = awaited || request.ShutDownLSN != r.latest.ShutDownLSN || request.Unchosen != r.latest.Unchosen
 	request.Problem = strings.ToValidUTF8(request.Problem[:min(len(request.Problem), maxAgentProblem)], "")
 	r.heardAt, r.latest = now, request

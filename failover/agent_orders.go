@@ -49,7 +49,8 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline))
 		}
 	case in.isServerAt(n, d.Leader):
-		if request.Resume == d.Timeline && response.Fence == "" && !in.hasUnfencedPromotedRival() {
+		// Only a healthy leader gets a rival fenced. A failover adopts that server, or leaves the choice to an operator.
+		if request.Resume == d.Timeline && response.Fence == "" && in.findRivalWithCommits() == nil {
 			response.Resume = in.findRequiredWAL(n)
 		}
 	default:
@@ -67,7 +68,7 @@ func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bo
 	switch {
 	case !request.StuckOnLock || n.isReachable() || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
 		return false
-	case c.Phase != Fence || c.End == 0 || c.Adopt != "" || in.findPromotedRival() != nil: // without End, its WAL cannot be checked
+	case c.Phase != Fence || c.End == 0 || c.Adopt != "" || in.findBlockingRival() != nil: // without End, its WAL cannot be checked
 		return false
 	}
 	return in.explainAgentFence(n, c.Timeline, in.Now) == ""

@@ -101,6 +101,12 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	return ""
 }
 
+// leadership says that a server was leading a timeline at some time.
+type leadership struct {
+	timeline uint32
+	at       topology.Instant
+}
+
 // agentRecord is what this proxy knows about the agent of one node.
 type agentRecord struct {
 	heardAt topology.Instant   // when the agent's latest request arrived; 0 if none has
@@ -111,6 +117,7 @@ type agentRecord struct {
 	seenOnServer  topology.Instant // when a session of the agent was last seen on the server
 	writableSince topology.Instant // when the agent first reported latest.Timeline
 	resumedAt     topology.Instant // see Node.Resumed
+	led           leadership       // see Node.agentLed
 
 	leaseUntil    topology.Instant // expiry of the latest lease that this proxy granted
 	leaseSequence int64            // the highest request number to which a lease was granted
@@ -123,13 +130,13 @@ type agentRecord struct {
 // describeAgent sets the fields of n that describe its agent.
 func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.Duration) {
 	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
-	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
+	n.Guarded, n.WasRival, n.Resumed, n.agentLed = r.latest.Guarded, r.latest.WasRival, r.resumedAt, r.led
 	n.ForeignWAL = r.latest.ForeignWAL && (recent(r.heardAt) || recent(r.refusedAt))
 	switch {
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
 		n.InRecovery, n.stuckOnLock, n.wouldResume = r.latest.InRecovery, r.latest.StuckOnLock, r.latest.Resume
-		n.untouched, n.noCheckpointOn, n.agentLeads = r.latest.Untouched, r.latest.NoCheckpointOn, r.latest.Timeline
+		n.untouched, n.noCheckpointOn = r.latest.Untouched, r.latest.NoCheckpointOn
 		n.CanShutDown, n.ShutDownLSN, n.agentHeardAt = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN, r.heardAt
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

@@ -56,7 +56,7 @@ func (r *Runner) grantLeaseOnFollower(ctx context.Context, conn *pgx.Conn, n *No
 // Beside a promoted server, the agent's proof must fail instead: nothing fences that server without an answer from the leader.
 func (in *Input) findFollowerLeaseHolder() *Node {
 	own := in.Sights[0]
-	if n := in.nodeAt(own.Leader); n != nil && n.Seen != 0 && !n.Follower && own.Silent >= 2*in.Timeout && !in.hasUnfencedPromotedRival() {
+	if n := in.nodeAt(own.Leader); n != nil && n.Seen != 0 && !n.Follower && own.Silent >= 2*in.Timeout && in.findRivalWithCommits() == nil {
 		return n
 	}
 	return nil

@@ -28,7 +28,7 @@ func (in *Input) planFailover() Step {
 	if rival := in.findPromotedRival(); rival != nil {
 		return in.planAdoption(rival)
 	}
-	if rival := in.findRecordedRival(); rival != nil {
+	if rival := in.findRivalWithCommits(); rival != nil {
 		return in.newBlockedStep("someone has promoted %s, which no longer accepts writes, but may have commits that no other server has", rival.Address)
 	}
 	if evidence := in.findLateRestoreEvidence(); evidence != "" {

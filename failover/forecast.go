@@ -138,10 +138,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			return fmt.Sprintf("start %s, or promote %s, which has received the most WAL (with Patroni or SELECT pg_promote())", s.Node, f.Leader)
 		}
 		return "start " + s.Node
-	case in.Mode == Promote && in.findPromotedRival() != nil && (s.Phase == Choose || s.Phase == Maintained):
-		return in.adviseOnBlockingRival(in.findPromotedRival())
-	case in.Mode == Promote && c != nil && s.Phase == Choose && in.findRecordedRival() != nil:
-		return in.adviseOnBlockingRival(in.findRecordedRival())
+	case in.Mode == Promote && in.findBlockingRival() != nil && (s.Phase == Choose || s.Phase == Maintained):
+		return in.adviseOnBlockingRival(in.findBlockingRival())
 	case c == nil && in.Mode == Promote && in.findRivalOfStoredLeader() != nil:
 		if n := in.findRivalOfStoredLeader(); in.withStoredLeader().mayBeMovedLeader(n) {
 			return "add " + in.Stored.Leader + " to nodes again" + adviseOnMovedLeader(n)

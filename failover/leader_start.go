@@ -108,11 +108,5 @@ func (in *Input) haveCandidatesJustReturned() (found bool) {
 // mayStartAfterWindow reports whether a maintenance window has kept the leader's agent from starting it until a moment ago.
 func (in *Input) mayStartAfterWindow(leader *Node) bool {
 	justEnded := !in.Maintenance && in.windowSeen != 0 && in.Now.Since(in.windowSeen) < in.Timeout
-	return justEnded && leader.Agent && !leader.isReachable() && !in.hasUnfencedPromotedRival()
-}
-
-// hasUnfencedPromotedRival reports whether a server accepts writes on a later timeline. Only a healthy leader gets it
-// fenced, so a stopped one must not resume: a failover adopts that server, or leaves the choice to an operator.
-func (in *Input) hasUnfencedPromotedRival() bool {
-	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.isPromotedRival(&n) && !n.Fenced })
+	return justEnded && leader.Agent && !leader.isReachable() && in.findRivalWithCommits() == nil
 }

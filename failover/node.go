@@ -139,7 +139,7 @@ type Node struct {
 	agentHeardAt topology.Instant // when the agent's latest request arrived
 	ShutDownLSN  lsn.LSN          // the start of the server's shutdown checkpoint, after such a shutdown
 	wouldResume  uint32           // the timeline whose leader the agent would start the server as, or 0
-	agentLeads   uint32           // the timeline that the agent reports the server to lead, even if it is suspended, or 0
+	agentLed     leadership       // the agent's latest report that the server leads, even if it is suspended
 	untouched    bool             // see agentproto.Request.Untouched
 	Resumed      topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not
 

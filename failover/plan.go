@@ -132,7 +132,7 @@ type Change struct {
 	EndIsFinal bool `json:"end_is_final,omitempty"`
 	// Adopt is the rival that an operator has made the next leader, whatever it lacks.
 	Adopt string `json:"adopt,omitempty"`
-	// Rivals holds the addresses of the promoted rivals that were seen while the change was blocked.
+	// Rivals holds the addresses of the promoted rivals that have blocked the change.
 	Rivals []string `json:"rivals,omitempty"`
 	// AcceptSlotLoss repeats the field of a switchover's Wish.
 	AcceptSlotLoss bool `json:"accept_slot_loss,omitempty"`

@@ -1,31 +1,56 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// While no server is the leader, a promoted rival may take the commits of direct clients. A leader change that it has
-// blocked therefore waits for an operator's command, even if the rival crashes or its agent stops it.
+// While no server is the leader, a promoted rival may take the commits of direct clients. A leader change then waits
+// for an operator's command unless it can adopt that server, even if the rival crashes or its agent stops it.
+
+// hasLedSinceLeader reports whether someone has promoted n, and it has accepted writes since the recorded or former
+// leader last did. Its agent may know that although no health check has shown it. A rival that was made read-only
+// beside the healthy leader does not count.
+func (in *Input) hasLedSinceLeader(n *Node) bool {
+	d := &in.Decree
+	if n.Dead || n.Fenced || d.Change != nil && in.isServerAt(n, d.Change.Target) {
+		return false
+	}
+	var led topology.Instant
+	if in.inCluster(n) && n.Timeline > d.Timeline && n.Wrote != 0 {
+		led = n.Led
+	}
+	if n.agentLed.timeline > d.Timeline {
+		led = max(led, n.agentLed.at)
+	}
+	leader := in.nodeAt(cmp.Or(d.Leader, in.formerLeader()))
+	return in.isPromotedRival(n) || led != 0 && (leader == nil || led >= leader.Led)
+}
 
 // recordRivalIfBlocked returns a Step that adds a promoted rival to the leader change if next is blocked, or else next.
-// It leaves out a rival that was made read-only beside the healthy leader.
 func (in *Input) recordRivalIfBlocked(next Step) Step {
 	c := *in.Decree.Change
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; next.Blocked && in.isPromotedRival(n) && !n.Fenced && !in.isServerAt(n, c.Target) && !slices.Contains(c.Rivals, n.Address) {
+		if n := &in.Nodes[i]; next.Blocked && in.hasLedSinceLeader(n) && !slices.Contains(c.Rivals, n.Address) {
 			c.Rivals = append(slices.Clone(c.Rivals), n.Address)
-			return in.newLeaderRecordStep(next.Phase, "", in.Decree.Timeline, &c, "%s", in.describeRival(n))
+			return in.newLeaderRecordStep(next.Phase, "", in.Decree.Timeline, &c, "someone has promoted %s", n.Address)
 		}
 	}
 	return next
 }
 
-// findRecordedRival returns a rival that has blocked this leader change, and has not been declared dead or rebuilt since, or nil.
-func (in *Input) findRecordedRival() *Node {
-	c := in.Decree.Change
-	for _, address := range c.Rivals {
-		if n := in.nodeAt(address); n != nil && !n.Dead && !(n.isReachable() && n.Timeline <= c.Timeline) {
+// findRivalWithCommits returns a promoted rival that may have accepted writes while no server was the leader, and has
+// not been declared dead or rebuilt since, or nil. It need not run.
+func (in *Input) findRivalWithCommits() *Node {
+	d := &in.Decree
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		recorded := d.Leader == "" && d.Change != nil && slices.Contains(d.Change.Rivals, n.Address)
+		rebuilt := n.isReachable() && n.Timeline <= d.Timeline && n.Seen > n.agentLed.at && !n.isReportedAsRival()
+		if (recorded || in.hasLedSinceLeader(n)) && !n.Dead && !rebuilt {
 			return n
 		}
 	}
@@ -50,26 +75,23 @@ func (in *Input) mayRivalReplaceTarget() bool {
 }
 
 // findRivalOfTarget returns the promoted rival that keeps the coordinator from asking the chosen follower, or nil.
-// A rival that is suspended does not answer, but may have accepted writes before.
 func (in *Input) findRivalOfTarget() *Node {
-	c := in.Decree.Change
-	if n := in.nodeAt(c.Target); n == nil || !n.isReachable() || !n.Follower || in.isUndisturbedSwitchover() {
+	if n := in.nodeAt(in.Decree.Change.Target); n == nil || !n.isReachable() || !n.Follower || in.isUndisturbedSwitchover() {
 		return nil
 	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if (in.isPromotedRival(n) || n.Agent && n.agentLeads > c.Timeline && !n.Dead) && !in.isServerAt(n, c.Target) {
-			return n
-		}
-	}
-	return in.findRecordedRival()
+	return in.findBlockingRival()
+}
+
+// findBlockingRival returns a promoted rival beside which no follower may be promoted, or nil.
+func (in *Input) findBlockingRival() *Node {
+	return cmp.Or(in.findPromotedRival(), in.findRivalWithCommits())
 }
 
 // adviseOnBlockingRival returns the commands that end a leader change which the rival blocks.
 func (in *Input) adviseOnBlockingRival(rival *Node) string {
 	keep := "to make it the leader and lose what it lacks, run lsnproxy server adopt " + rival.Address + " --accept-data-loss"
 	switch {
-	case in.hasConflictingHistory(rival):
+	case in.hasConflictingHistory(rival) && rival.agentLed.timeline <= rival.Timeline: // else its health check is outdated
 		keep = takeClusterBackAdvice
 	case !in.isPromotedRival(rival):
 		keep = "to make it the leader, " + seePromotionRecipe

@@ -14,12 +14,12 @@ func TestTargetIsNotPromotedBesideARival(t *testing.T) {
 		newCoordinator, suspended, stopped, unverified, hooked bool
 		leader                                                 string
 	}{
-		"the target was never asked":    {leader: "n3:5432"},
-		"it may have been asked":        {newCoordinator: true},
-		"the rival is suspended":        {newCoordinator: true, suspended: true},
-		"a hook has had no effect":      {newCoordinator: true, hooked: true},
-		"the agent may see a copy":      {newCoordinator: true, suspended: true, unverified: true, leader: "n2:5432"},
-		"control: the rival is stopped": {newCoordinator: true, stopped: true, leader: "n2:5432"},
+		"the target was never asked": {leader: "n3:5432"},
+		"it may have been asked":     {newCoordinator: true},
+		"the rival is suspended":     {newCoordinator: true, suspended: true},
+		"a hook has had no effect":   {newCoordinator: true, hooked: true},
+		"the agent may see a copy":   {newCoordinator: true, suspended: true, unverified: true, leader: "n2:5432"},
+		"the rival has crashed":      {newCoordinator: true, stopped: true},
 	} {
 		w := newWorld(t, 3, 3)
 		w.checkServers()
@@ -30,12 +30,15 @@ func TestTargetIsNotPromotedBesideARival(t *testing.T) {
 		if c.newCoordinator {
 			w.replaceCoordinator()
 		}
+		w.servers[2].up = !c.suspended
 		w.promoteByHand(w.servers[2])
 		w.servers[2].up = !c.suspended && !c.stopped
 		w.checkServers()
 		w.injectBug = func(in *Input) {
 			if c.suspended {
-				in.Nodes[2].Agent, in.Nodes[2].agentLeads = !c.unverified, 2
+				var agent agentRecord
+				agent.recordRequest(agentproto.Request{Timeline: 2, CannotFence: c.unverified}, in.Now, in.Timeout)
+				agent.describeAgent(&in.Nodes[2], in.Now, in.Timeout)
 			}
 			if c.hooked {
 				in.Nodes[1].hook.promoteSucceededIn = in.Decree.Epoch
@@ -66,31 +69,70 @@ func TestRivalThatAwaitsAnOperatorIsNoStandby(t *testing.T) {
 	}
 }
 
-func TestRivalThatHasBlockedAFailoverIsRemembered(t *testing.T) {
-	for _, hasBlocked := range []bool{true, false} {
-		w := newWorld(t, 3, 3)
-		w.checkServers()
-		w.servers[0].up, w.servers[2].priority = false, NeverPromote
-		w.promoteByHand(w.servers[2])
-		if w.advance(time.Second); hasBlocked {
+func TestRivalThatNoLongerAcceptsWrites(t *testing.T) {
+	crash := func(w *world) { w.servers[2].up = false }
+	for name, c := range map[string]struct {
+		then    func(w *world)
+		blocked bool
+	}{
+		"it crashes before the failover": {crash, true},
+		"it restarts as a follower":      {func(w *world) { w.servers[2].startAsFollower() }, true},
+		"it crashes after it has blocked the failover, and the proxy restarts": {func(w *world) {
+			w.advance(time.Minute)
 			w.runUntilStable()
-		}
-		w.servers[2].up = false
-		w.replaceCoordinator()
-		w.advance(time.Minute)
-		last := w.runUntilStable()
-		if last.Blocked != hasBlocked || (w.decree.Leader == "") != hasBlocked {
-			t.Fatalf("has blocked: %v; leader %q; last %+v", hasBlocked, w.decree.Leader, last)
-		}
-		if !hasBlocked {
-			continue
-		}
-		if advice := new(w.buildInput()).adviseOnBlockedStep(last); !strings.Contains(advice, "server dead n3:5432") {
-			t.Errorf("the advice is %q", advice)
-		}
-		w.injectBug = func(in *Input) { in.Nodes[2].Dead = true }
-		if last := w.runUntilStable(); w.decree.Leader != "n2:5432" {
-			t.Errorf("after the declaration: %+v", last)
+			crash(w)
+			w.replaceCoordinator()
+			w.injectBug = func(in *Input) { in.Nodes[2].Led, in.Nodes[2].Wrote = 0, 0 }
+		}, true},
+		"control: the leader has answered since": {func(w *world) {
+			crash(w)
+			w.servers[0].up = true
+			w.advance(time.Second)
+			w.servers[0].up = false
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t, 3, 3)
+			w.checkServers()
+			w.servers[0].up, w.servers[2].priority = false, NeverPromote
+			w.advance(time.Millisecond)
+			w.promoteByHand(w.servers[2])
+			c.then(w)
+			w.advance(time.Minute)
+			if c.blocked {
+				last := w.runAndExpectLeader("")
+				if advice := new(w.buildInput()).adviseOnBlockedStep(last); !strings.Contains(advice, "server dead n3:5432") {
+					t.Errorf("the advice is %q", advice)
+				}
+				w.injectBug = func(in *Input) { in.Nodes[2].Dead = true }
+			}
+			w.runAndExpectLeader("n2:5432")
+		})
+	}
+}
+
+// The server crashes before a health check has seen its promotion.
+func TestLeaderDoesNotResumeAfterAnAgentHasReportedAPromotion(t *testing.T) {
+	for name, c := range map[string]struct {
+		report               agentproto.Request
+		leaderLed, rivalSeen float64
+		resumes              bool
+	}{
+		"promoted":                      {agentproto.Request{Timeline: 3}, 89, 89, false},
+		"the leader has answered since": {agentproto.Request{Timeline: 3}, 91, 89, true},
+		"it has been rebuilt since":     {agentproto.Request{Timeline: 3}, 89, 91, true},
+		"the agent may see a copy":      {agentproto.Request{Timeline: 3, CannotFence: true}, 89, 89, true},
+	} {
+		in := newAgentInput()
+		leader, rival := &in.Nodes[0], &in.Nodes[2]
+		leader.Failed, leader.Wrote = "connection refused", 100
+		leader.Led, rival.Seen = secondsAfterStart(c.leaderLed), secondsAfterStart(c.rivalSeen)
+		var agent agentRecord
+		agent.recordRequest(c.report, secondsAfterStart(90), in.Timeout)
+		agent.recordRequest(agentproto.Request{}, in.Now, in.Timeout)
+		agent.describeAgent(rival, in.Now, in.Timeout)
+		if resume := in.buildAgentResponse(leader, agentproto.Request{Resume: 2}, 0).Resume; (resume != 0) != c.resumes {
+			t.Errorf("%s: resume at %v", name, resume)
 		}
 	}
 }

@@ -237,9 +237,10 @@ func TestRivalNeverLosesACommit(t *testing.T) {
 
 func TestFormerRivalIsNoCandidate(t *testing.T) {
 	w := newWorld(t, 3, 3)
-	w.servers[0].up = false
 	w.promoteByHand(w.servers[2])
 	w.servers[2].up = false
+	w.advance(time.Second)
+	w.servers[0].up = false
 	w.runAndExpectLeader("n2:5432")
 	w.servers[2].startAsFollower()
 	w.servers[2].upstream, w.servers[1].up = "", false
