@@ -214,8 +214,9 @@ func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (don
 	if complete == "" {
 		return true, nil // the server led before it had this agent
 	}
-	waiting := false
-	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, r.keptFiles(s.server.timeline), func(timeline uint32) bool {
+	waiting, job := false, r.newRejoin("")
+	job.RunningArchiveMode = s.archiveMode
+	err = job.KeepReceivedWAL(ctx, complete, s.server.timeline, r.keptFiles(s.server.timeline), func(timeline uint32) bool {
 		if slices.Contains(s.order.Predecessors.Done, timeline) {
 			return false
 		}
@@ -231,7 +232,7 @@ func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (don
 		r.gap, err = err.Error()+"; restart the agent to clear this warning", nil
 	}
 	if err == nil && !waiting {
-		err = r.newRejoin("").MarkEarlierWAL(ctx, s.server.timeline)
+		err = job.MarkEarlierWAL(ctx, s.server.timeline)
 	}
 	return err == nil && !waiting, err
 }

@@ -91,7 +91,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, s.now, s.server.pid
 	}
 	s.toldToStop = s.isSuspended() && (hasPendingShutdownSignal(s.server.pid) || s.server.stopping && s.server.pid != s.shutDownPID)
-	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
+	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archiveMode == "on" || s.archiveMode == "always" || job.HasLeftovers())
 	if s.hasGuard && !s.server.writable {
 		s.backlog.marked = job.HasUnarchivedWAL()
 	} else {

@@ -20,9 +20,9 @@ type state struct {
 	timeout  time.Duration // failover.timeout
 	others   []string      // the addresses of the other nodes, except dead ones
 
-	cannotFence bool // the verification has failed
-	archives    bool // the server has archive_mode set
-	linkGuard   bool // the guard may be a symbolic link
+	cannotFence bool   // the verification has failed
+	archiveMode string // as of the latest self-test that reached the server
+	linkGuard   bool   // the guard may be a symbolic link
 
 	// serverEnv is the environment that the server was last seen with. Its archive_command may need it.
 	serverEnv []string

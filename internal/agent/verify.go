@@ -107,8 +107,9 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	defer pgops.CloseConn(conn)
 	var pid int
-	var archiveCommand string
-	if err := conn.QueryRow(ctx, "SELECT pg_backend_pid(), current_setting('archive_command')").Scan(&pid, &archiveCommand); err != nil {
+	var archiveCommand, archiveMode string
+	const query = "SELECT pg_backend_pid(), current_setting('archive_command'), current_setting('archive_mode')"
+	if err := conn.QueryRow(ctx, query).Scan(&pid, &archiveCommand, &archiveMode); err != nil {
 		return err
 	}
 	// A backend's title names its role. That rules out a local backend that merely has the same
@@ -130,7 +131,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 		if len(env) > 0 {
 			s.serverEnv = env
 		}
-		s.archives = archiveCommand != "(disabled)"
+		s.archiveMode = archiveMode
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
 		return false
 	})

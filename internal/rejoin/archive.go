@@ -27,10 +27,26 @@ func (r *Rejoin) locateArchivingServer(ctx context.Context) (*localServer, error
 	if err != nil {
 		return nil, err
 	}
-	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+	if mode, err := h.findArchiveMode(ctx); err != nil || mode != "on" {
 		return nil, err
 	}
 	return h, nil
+}
+
+// findArchiveMode returns the server's archive_mode. While a change waits for a restart, "on" counts if either value is that.
+func (h *localServer) findArchiveMode(ctx context.Context) (string, error) {
+	if h.RunningArchiveMode == "on" {
+		return "on", nil
+	}
+	return h.readSetting(ctx, "archive_mode")
+}
+
+// wasMarkedInEarlierRun reports whether a file was marked as archived before the server's latest start. Its
+// archive_mode may have been on then, with which a follower marks what it receives.
+func (h *localServer) wasMarkedInEarlierRun(name string) bool {
+	mark, err := os.Stat(h.path("pg_wal/archive_status/" + name + ".done"))
+	start, startErr := os.Stat(h.path("postmaster.opts"))
+	return err == nil && (startErr != nil || !mark.ModTime().After(start.ModTime()))
 }
 
 // holdsUnarchivedWALAsFollower reports whether the server runs as a follower, and has WAL from its time
@@ -214,9 +230,16 @@ func hasRoomForCopy(waiting int, free, segmentSize uint64) bool {
 // follow lastArchived for [Rejoin.ArchiveKeptWAL], if takeOver allows that for their timeline. It skips
 // the files in kept, and adds to it.
 func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32, kept map[string]bool, takeOver func(timeline uint32) bool) error {
-	h, err := r.locateArchivingServer(ctx)
-	if h == nil {
+	h, err := r.locateServer(ctx)
+	if err != nil {
 		return err
+	}
+	mode, err := h.findArchiveMode(ctx)
+	if err != nil || mode == "off" {
+		return err
+	}
+	if command, err := h.readSetting(ctx, "archive_command"); err != nil || mode == "always" && command == "" {
+		return err // only the server can use its archive_library
 	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
@@ -249,7 +272,8 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	}
 	waiting := len(listReadyFiles(h.unarchivedDir()))
 	for _, name := range names {
-		if kept[name] || h.hasArchiveStatus(name, ".ready") || !takeOver(parseTimelineOfFile(name)) {
+		leftToServer := h.hasArchiveStatus(name, ".ready") || mode == "always" && !h.wasMarkedInEarlierRun(name)
+		if kept[name] || leftToServer || !takeOver(parseTimelineOfFile(name)) {
 			continue // this agent, PostgreSQL or a former leader archives it
 		}
 		if free, _ := findFreeSpace(filepath.Dir(h.data)); !hasRoomForCopy(waiting, free, size) { // 0 if unknown

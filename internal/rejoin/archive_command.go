@@ -28,8 +28,7 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 		return err
 	}
 	dir := (&localServer{data: data}).unarchivedDir()
-	names := listReadyFiles(dir)
-	if len(names) == 0 || r.IsArchivingPostponed() { // locateServer would fail on a partly rewritten directory
+	if len(listReadyFiles(dir)) == 0 || r.IsArchivingPostponed() { // locateServer would fail on a partly rewritten directory
 		return nil
 	}
 	lock, err := lockDir(dir)
@@ -40,6 +39,13 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	h, err := r.locateServer(ctx)
 	if err != nil {
 		return err
+	}
+	if _, err := h.claimUnarchivedDir(); err != nil {
+		return err
+	}
+	names := listReadyFiles(dir)
+	if len(names) == 0 {
+		return nil
 	}
 	var failures []error
 	for i := 0; i < len(names) && ctx.Err() == nil; i++ {

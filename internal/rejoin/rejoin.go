@@ -66,6 +66,9 @@ type Rejoin struct {
 	// one can join FinishedTimelines: a follower marks the WAL that it receives as archived.
 	LedTimeline uint32
 
+	// RunningArchiveMode is the archive_mode of the running server, or "". The configuration files may have another.
+	RunningArchiveMode string
+
 	// Progress, if not nil, is called about once a second during a copy, with sizes in bytes.
 	Progress func(copied, total uint64)
 
