@@ -133,6 +133,7 @@ func (r *Runner) AnswerAgent(request agentproto.Request) (agentproto.Response, e
 		record.leaseUntil = max(record.leaseUntil, topology.Now()+topology.Instant(response.Lease))
 		record.leaseSequence, record.fencedEpoch = max(record.leaseSequence, request.Sequence), 0
 	}
+	record.recordStopOrder(request, response, topology.Now())
 	if response.Resume != 0 && record.resumedAt == 0 {
 		record.resumedAt = topology.Now()
 		r.wakeMainLoop()
@@ -160,6 +161,13 @@ func (r *agentRecord) recordRequest(request agentproto.Request, now topology.Ins
 	request.Problem = strings.ToValidUTF8(request.Problem[:min(len(request.Problem), maxAgentProblem)], "")
 	r.heardAt, r.latest = now, request
 	return awaited
+}
+
+// recordStopOrder notes a response after which the agent stops a server that accepts writes.
+func (r *agentRecord) recordStopOrder(request agentproto.Request, response agentproto.Response, now topology.Instant) {
+	if request.Timeline != 0 && !request.CannotFence && response.Fence != "" && response.OtherLeader != "" {
+		r.stopOrderedAt = now
+	}
 }
 
 // decideAgentResponse returns this proxy's response to the agent of n, with a lease if the server may

@@ -118,6 +118,7 @@ type agentRecord struct {
 	writableSince topology.Instant // when the agent first reported latest.Timeline
 	resumedAt     topology.Instant // see Node.Resumed
 	led           leadership       // see Node.agentLed
+	stopOrderedAt topology.Instant // see Node.stopOrderedAt
 
 	leaseUntil    topology.Instant // expiry of the latest lease that this proxy granted
 	leaseSequence int64            // the highest request number to which a lease was granted
@@ -130,7 +131,8 @@ type agentRecord struct {
 // describeAgent sets the fields of n that describe its agent.
 func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.Duration) {
 	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
-	n.Guarded, n.WasRival, n.Resumed, n.agentLed = r.latest.Guarded, r.latest.WasRival, r.resumedAt, r.led
+	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
+	n.agentLed, n.stopOrderedAt = r.led, r.stopOrderedAt
 	n.ForeignWAL = r.latest.ForeignWAL && (recent(r.heardAt) || recent(r.refusedAt))
 	switch {
 	case recent(r.heardAt):

@@ -130,18 +130,19 @@ type Node struct {
 	Agent        bool
 	AgentProblem string // what is wrong with the agent, or what it fails to do
 
-	Guarded      bool             // the agent last reported that the server is a leader that would restart as a follower
-	WasRival     bool             // the agent last reported that the server has accepted writes beside the leader
-	InRecovery   bool             // the agent reports that the server runs as a follower
-	stuckOnLock  bool             // see agentproto.Request.StuckOnLock
-	CanShutDown  bool             // the agent can shut the server down for a switchover
-	ForeignWAL   bool             // the agent reports that the archive has WAL that the leader did not write
-	agentHeardAt topology.Instant // when the agent's latest request arrived
-	ShutDownLSN  lsn.LSN          // the start of the server's shutdown checkpoint, after such a shutdown
-	wouldResume  uint32           // the timeline whose leader the agent would start the server as, or 0
-	agentLed     leadership       // the agent's latest report that the server leads, even if it is suspended
-	untouched    bool             // see agentproto.Request.Untouched
-	Resumed      topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not
+	Guarded       bool             // the agent last reported that the server is a leader that would restart as a follower
+	WasRival      bool             // the agent last reported that the server has accepted writes beside the leader
+	InRecovery    bool             // the agent reports that the server runs as a follower
+	stuckOnLock   bool             // see agentproto.Request.StuckOnLock
+	CanShutDown   bool             // the agent can shut the server down for a switchover
+	ForeignWAL    bool             // the agent reports that the archive has WAL that the leader did not write
+	agentHeardAt  topology.Instant // when the agent's latest request arrived
+	ShutDownLSN   lsn.LSN          // the start of the server's shutdown checkpoint, after such a shutdown
+	wouldResume   uint32           // the timeline whose leader the agent would start the server as, or 0
+	agentLed      leadership       // the agent's latest report that the server leads, even if it is suspended
+	stopOrderedAt topology.Instant // when the agent was last told to stop the server, because another one leads
+	untouched     bool             // see agentproto.Request.Untouched
+	Resumed       topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not
 
 	noCheckpointOn     *uint32 // see agentproto.Request.NoCheckpointOn; nil without a recent report
 	checkpointTimeline uint32  // the timeline of the latest checkpoint or restartpoint

@@ -134,6 +134,14 @@ func (in *Input) adviseOnPostponement(s Step) string {
 	if !s.Blocked {
 		return limitRemedy
 	}
+	if rival := in.findRivalWithCommits(); rival != nil {
+		return fmt.Sprintf("someone has promoted %s, which may have commits that no other server has; to make it the leader, %s; otherwise %s",
+			rival.Address, seePromotionRecipe, in.adviseOnEndingPostponement(s))
+	}
+	return in.adviseOnEndingPostponement(s)
+}
+
+func (in *Input) adviseOnEndingPostponement(s Step) string {
 	if in.nodeAt(s.Node).ForeignWAL {
 		return "start " + s.Node + ", which then remains the leader; or repair the archive and stop that server's agent"
 	}

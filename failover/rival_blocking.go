@@ -12,8 +12,8 @@ import (
 // for an operator's command unless it can adopt that server, even if the rival crashes or its agent stops it.
 
 // hasLedSinceLeader reports whether someone has promoted n, and it has accepted writes since the recorded or former
-// leader last did. Its agent may know that although no health check has shown it. A rival that was made read-only
-// beside the healthy leader does not count.
+// leader last did. Its agent may know that although no health check has shown it. A rival that was fenced beside the
+// healthy leader does not count.
 func (in *Input) hasLedSinceLeader(n *Node) bool {
 	d := &in.Decree
 	if n.Dead || n.Fenced || d.Change != nil && in.isServerAt(n, d.Change.Target) {
@@ -27,7 +27,8 @@ func (in *Input) hasLedSinceLeader(n *Node) bool {
 		led = max(led, n.agentLed.at)
 	}
 	leader := in.nodeAt(cmp.Or(d.Leader, in.formerLeader()))
-	return in.isPromotedRival(n) || led != 0 && (leader == nil || led >= leader.Led)
+	wasStopped := n.stopOrderedAt != 0 && led.Since(n.stopOrderedAt) < in.Timeout
+	return in.isPromotedRival(n) || led != 0 && !wasStopped && (leader == nil || led >= leader.Led)
 }
 
 // recordRivalIfBlocked returns a Step that adds a promoted rival to the leader change if next is blocked, or else next.

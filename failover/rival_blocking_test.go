@@ -117,11 +117,13 @@ func TestLeaderDoesNotResumeAfterAnAgentHasReportedAPromotion(t *testing.T) {
 		report               agentproto.Request
 		leaderLed, rivalSeen float64
 		resumes              bool
+		fence                string
 	}{
-		"promoted":                      {agentproto.Request{Timeline: 3}, 89, 89, false},
-		"the leader has answered since": {agentproto.Request{Timeline: 3}, 91, 89, true},
-		"it has been rebuilt since":     {agentproto.Request{Timeline: 3}, 89, 91, true},
-		"the agent may see a copy":      {agentproto.Request{Timeline: 3, CannotFence: true}, 89, 89, true},
+		"promoted":                        {agentproto.Request{Timeline: 3}, 89, 89, false, ""},
+		"it was fenced beside the leader": {agentproto.Request{Timeline: 3}, 89, 89, true, "n1:5432 is the leader"},
+		"the leader has answered since":   {agentproto.Request{Timeline: 3}, 91, 89, true, ""},
+		"it has been rebuilt since":       {agentproto.Request{Timeline: 3}, 89, 91, true, ""},
+		"the agent may see a copy":        {agentproto.Request{Timeline: 3, CannotFence: true}, 89, 89, true, ""},
 	} {
 		in := newAgentInput()
 		leader, rival := &in.Nodes[0], &in.Nodes[2]
@@ -129,6 +131,7 @@ func TestLeaderDoesNotResumeAfterAnAgentHasReportedAPromotion(t *testing.T) {
 		leader.Led, rival.Seen = secondsAfterStart(c.leaderLed), secondsAfterStart(c.rivalSeen)
 		var agent agentRecord
 		agent.recordRequest(c.report, secondsAfterStart(90), in.Timeout)
+		agent.recordStopOrder(c.report, agentproto.Response{Fence: c.fence, OtherLeader: leader.Address}, secondsAfterStart(89.9))
 		agent.recordRequest(agentproto.Request{}, in.Now, in.Timeout)
 		agent.describeAgent(rival, in.Now, in.Timeout)
 		if resume := in.buildAgentResponse(leader, agentproto.Request{Resume: 2}, 0).Resume; (resume != 0) != c.resumes {
