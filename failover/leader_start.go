@@ -46,6 +46,9 @@ func (in *Input) planKeepSilentLeader() (Step, bool) {
 		return Step{}, false
 	}
 	if in.canKeepUnreached(old) {
+		if old.Seen == 0 && old.Failed == "" { // it may run as a follower, from which the others stream
+			return Step{Phase: Measure, Node: old.Address, Why: "waiting for a health check of " + old.Address}, true
+		}
 		if s, ok := in.planKeepLeaderInContact(old); ok { // the failover must not wait instead: what it has recorded would become outdated
 			return in.restoreOldLeader(s.Why), true
 		}
@@ -70,13 +73,14 @@ func (in *Input) findSilentLeader() *Node {
 }
 
 // canKeepUnreached reports whether the failover can be abandoned without a connection to the former leader. A switchover
-// or an earlier target may have fenced it, and a follower may be detached. Undoing either needs that connection.
+// or an earlier target may have fenced it, and a follower may be detached. Undoing either needs that connection. Beside
+// a rival that has blocked the failover, a follower's messages are too weak a proof.
 func (in *Input) canKeepUnreached(old *Node) bool {
 	c := in.Decree.Change
 	isDetached := func(n Node) bool { // a single proxy's epochs begin again when it restarts
 		return n.Follower && n.Quieted && (n.QuietedIn == in.Decree.Epoch || n.isReachable())
 	}
-	return c.Want == "" && c.Covered == 0 && !old.Fenced && !slices.ContainsFunc(in.Nodes, isDetached) &&
+	return c.Want == "" && c.Covered == 0 && len(c.Rivals) == 0 && !old.Fenced && !slices.ContainsFunc(in.Nodes, isDetached) &&
 		!old.isStartingOrStopping() && (!old.isReachable() || in.mayStillLead(old)) // it is reachable until a check that hangs has timed out
 }
 

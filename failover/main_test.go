@@ -240,7 +240,7 @@ func (w *testCluster) awaitValue(i int, sql, want string) {
 			return
 		}
 	}
-	w.t.Fatalf("%s on %s is %s, want %s", sql, w.nodes[i].Name(), got, want)
+	w.t.Fatalf("%s on %s is %s, want %s; status %+v", sql, w.nodes[i].Name(), got, want, *w.Status())
 }
 
 // insertRows inserts n rows into the table "kept" on node i.

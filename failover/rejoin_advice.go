@@ -30,6 +30,8 @@ func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
 	switch {
 	case in.isManagedByPatroni():
 		return "check its host and patronictl list; Patroni starts the server and makes it a follower"
+	case in.Mode == Promote && in.hasLedSinceLeader(n):
+		return "someone has promoted it, and it may have commits that no other server has; " + seePromotionRecipe
 	case in.wasRival(n):
 		return "it has accepted writes beside the leader, so start it as a follower only after a rejoin; " + RejoinCommand(n.Address, leader)
 	case n.Agent && in.Mode == Promote && in.Maintenance:

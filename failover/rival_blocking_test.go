@@ -166,3 +166,24 @@ func TestAdviceToStartALeaderThatItsAgentLeavesStopped(t *testing.T) {
 		}
 	}
 }
+
+// After a restart of the proxy, the former leader may be a follower, from which the others stream.
+func TestUnreachedLeaderIsNotKeptOnAFollowersWord(t *testing.T) {
+	for name, c := range map[string]struct {
+		failed string
+		rivals []string
+		kept   bool
+	}{
+		"it has not been checked":          {"", nil, false},
+		"a rival has blocked the failover": {"timeout", []string{"n3:5432"}, false},
+		"control":                          {"timeout", nil, true},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.Rivals = c.rivals
+		in.Nodes[0], in.Nodes[2] = Node{Address: "n1:5432", Failed: c.failed}, Node{Address: "n3:5432", Failed: "timeout"}
+		if s := Next(*in); (s.Decree.Leader == "n1:5432") != c.kept || s.Do == StopReceiver {
+			t.Errorf("%s: %+v", name, s)
+		}
+	}
+}

@@ -28,7 +28,8 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 		return err
 	}
 	dir := (&localServer{data: data}).unarchivedDir()
-	if len(listReadyFiles(dir)) == 0 || r.IsArchivingPostponed() { // locateServer would fail on a partly rewritten directory
+	names := listReadyFiles(dir)
+	if len(names) == 0 || r.IsArchivingPostponed() { // locateServer would fail on a partly rewritten directory
 		return nil
 	}
 	lock, err := lockDir(dir)
@@ -39,13 +40,6 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	h, err := r.locateServer(ctx)
 	if err != nil {
 		return err
-	}
-	if _, err := h.claimUnarchivedDir(); err != nil {
-		return err
-	}
-	names := listReadyFiles(dir)
-	if len(names) == 0 {
-		return nil
 	}
 	var failures []error
 	for i := 0; i < len(names) && ctx.Err() == nil; i++ {

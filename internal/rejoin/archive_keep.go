@@ -2,57 +2,23 @@ package rejoin
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 )
 
 // keepForArchive copies or moves a file from pg_wal to DATA.unarchived. A link would not do, because the
 // server reuses old segments.
 func (h *localServer) keepForArchive(name string, transfer func(from, to string) error) error {
-	system, err := h.claimUnarchivedDir()
-	if err != nil {
+	if err := h.tryToKeepForArchive(name, transfer); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if err := h.tryToKeepForArchive(name, system, transfer); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return h.tryToKeepForArchive(name, system, transfer) // ArchiveKeptWAL may have removed the empty directories meanwhile
+	return h.tryToKeepForArchive(name, transfer) // ArchiveKeptWAL may have removed the empty directories meanwhile
 }
 
-// claimUnarchivedDir renames DATA.unarchived if it is from a cluster that used the data directory's path before.
-// It returns the server's system identifier, which is the content of each .ready file there.
-func (h *localServer) claimUnarchivedDir() (system string, err error) {
-	control, err := os.ReadFile(h.path("global/pg_control"))
-	if err != nil || len(control) < 8 {
-		return "", fmt.Errorf("cannot read the system identifier in %s: %v", h.data, err)
-	}
-	system = strconv.FormatUint(binary.NativeEndian.Uint64(control), 10)
-	status, err := os.Open(filepath.Join(h.unarchivedDir(), "archive_status"))
-	if err != nil {
-		return system, nil // nothing is kept
-	}
-	defer status.Close()
-	const sample = 4 // all are from one cluster, but some may be unfinished or just removed
-	names, _ := status.Readdirnames(sample)
-	for _, name := range names {
-		text, _ := os.ReadFile(filepath.Join(status.Name(), name))
-		if _, err := strconv.ParseUint(string(text), 10, 64); err == nil && string(text) != system && filepath.Ext(name) == ".ready" {
-			dir := filepath.Dir(h.unarchivedDir())
-			aside := dir + "-" + string(text)
-			h.Log.Warn("not archiving the WAL of another cluster", "directory", aside)
-			return system, errors.Join(os.Rename(dir, aside), h.sync(filepath.Dir(dir)))
-		}
-	}
-	return system, nil
-}
-
-func (h *localServer) tryToKeepForArchive(name, system string, transfer func(from, to string) error) error {
+func (h *localServer) tryToKeepForArchive(name string, transfer func(from, to string) error) error {
 	status := filepath.Join(h.unarchivedDir(), "archive_status")
 	to := filepath.Join(h.unarchivedDir(), name)
 	if _, err := os.Stat(filepath.Join(status, name+".ready")); err == nil {
@@ -71,7 +37,7 @@ func (h *localServer) tryToKeepForArchive(name, system string, transfer func(fro
 	if err != nil {
 		return err
 	}
-	return h.writeFile(filepath.Join(status, name+".ready"), []byte(system))
+	return h.writeFile(filepath.Join(status, name+".ready"), nil)
 }
 
 // findFirstSegmentToCopy returns the segment before which a stopped server's backlog is moved instead of
