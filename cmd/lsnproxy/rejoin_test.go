@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -22,7 +24,9 @@ func TestFailedRejoinArchivesTheWALThatItKept(t *testing.T) {
 	failure := errors.New("the leader is gone")
 
 	err := runAndArchive(t.Context(), r, func(context.Context) error {
-		kept := n.DataDir() + ".unarchived/pg_wal/"
+		control, err := os.ReadFile(filepath.Join(n.DataDir(), "global/pg_control"))
+		pgtest.Must(t, err)
+		kept := fmt.Sprintf("%s.unarchived/%d/pg_wal/", n.DataDir(), binary.NativeEndian.Uint64(control))
 		pgtest.Must(t, n.Command("mkdir", "-p", kept+"archive_status").Run())
 		pgtest.Must(t, n.Command("touch", kept+name, kept+"archive_status/"+name+".ready").Run())
 		return failure

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,7 +44,7 @@ func TestArchiveCommandThatHangsIsReported(t *testing.T) {
 	n := c.Leader()
 	a, err := newAgent(Options{Data: n.DataDir(), Bin: filepath.Dir(c.Program("postgres")), Command: n.Command})
 	must(t, err)
-	kept := a.Data + ".unarchived/pg_wal/"
+	kept := fmt.Sprintf("%s.unarchived/%d/pg_wal/", a.Data, readControlFile(a.Data).system)
 	must(t, errors.Join(os.MkdirAll(kept+"archive_status", 0o755), os.WriteFile(kept+"a", nil, 0o644), os.WriteFile(kept+"archive_status/a.ready", nil, 0o644)))
 	done := make(chan error)
 	go func() { done <- a.archiveKeptWAL(t.Context(), time.Millisecond) }()

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
@@ -19,7 +20,10 @@ import (
 // kept in DATA.unarchived, which has the layout of a data directory's pg_wal because some archive
 // tools look at archive_status. ArchiveKeptWAL then runs the server's archive_command on them.
 
-func (h *localServer) unarchivedDir() string { return filepath.Join(h.data+".unarchived", "pg_wal") }
+// unarchivedDir is named after the system identifier, because another cluster may use the same path before or afterwards.
+func (h *localServer) unarchivedDir() string {
+	return filepath.Join(h.data+".unarchived", strconv.FormatUint(readSystemID(h.data), 10), "pg_wal")
+}
 
 // locateArchivingServer returns nil unless the server archives only as the leader, with archive_mode on.
 func (r *Rejoin) locateArchivingServer(ctx context.Context) (*localServer, error) {
@@ -165,10 +169,13 @@ const finishedFile = OwnFilePrefix + "finished"
 const maxFinishedTimelines = 32
 
 // FinishedTimelines returns the timelines whose WAL the server has archived as their leader. If kept
-// is set, some of that WAL still waits for [Rejoin.ArchiveKeptWAL]. Data must be a resolved path.
+// is set, some of that WAL may still wait for [Rejoin.ArchiveKeptWAL]. Data must be a resolved path.
 func (r *Rejoin) FinishedTimelines() (timelines []uint32, kept bool) {
 	_ = json.Unmarshal(ReadOwnFile(r.Data, finishedFile), &timelines) // without the list, the leader archives that WAL
-	return timelines, len(listReadyFiles((&localServer{data: r.Data}).unarchivedDir())) > 0
+	if _, missing := os.Stat(r.Data + ".unarchived"); missing != nil {
+		return timelines, false
+	}
+	return timelines, readSystemID(r.Data) == 0 || len(listReadyFiles((&localServer{data: r.Data}).unarchivedDir())) > 0
 }
 
 // RecordFinishedTimeline adds a timeline to [Rejoin.FinishedTimelines], unless it is 0.
@@ -238,8 +245,14 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	if err != nil || mode == "off" {
 		return err
 	}
-	if command, err := h.readSetting(ctx, "archive_command"); err != nil || mode == "always" && command == "" {
-		return err // only the server can use its archive_library
+	command, err := h.readSetting(ctx, "archive_command")
+	if err != nil {
+		return err
+	}
+	isLeftToServer := func(name string) bool {
+		_, missing := os.Stat(h.path("pg_wal/" + name))
+		usesLibrary := command == "" // only the server can call its archive_library
+		return h.hasArchiveStatus(name, ".ready") || mode == "always" && missing == nil && (usesLibrary || !h.wasMarkedInEarlierRun(name))
 	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
@@ -272,8 +285,7 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	}
 	waiting := len(listReadyFiles(h.unarchivedDir()))
 	for _, name := range names {
-		leftToServer := h.hasArchiveStatus(name, ".ready") || mode == "always" && !h.wasMarkedInEarlierRun(name)
-		if kept[name] || leftToServer || !takeOver(parseTimelineOfFile(name)) {
+		if kept[name] || isLeftToServer(name) || !takeOver(parseTimelineOfFile(name)) {
 			continue // this agent, PostgreSQL or a former leader archives it
 		}
 		if free, _ := findFreeSpace(filepath.Dir(h.data)); !hasRoomForCopy(waiting, free, size) { // 0 if unknown

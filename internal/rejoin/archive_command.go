@@ -68,7 +68,7 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 		return ctx.Err()
 	}
 	r.Log.Info("archived the WAL that a former leader had left", "files", len(names))
-	for _, empty := range []string{filepath.Join(dir, "archive_status"), dir, filepath.Dir(dir)} {
+	for _, empty := range []string{filepath.Join(dir, "archive_status"), dir, filepath.Dir(dir), data + ".unarchived"} {
 		_ = os.Remove(empty) // fails if files have been added meanwhile
 	}
 	return nil

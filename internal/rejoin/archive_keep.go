@@ -12,6 +12,9 @@ import (
 // keepForArchive copies or moves a file from pg_wal to DATA.unarchived. A link would not do, because the
 // server reuses old segments.
 func (h *localServer) keepForArchive(name string, transfer func(from, to string) error) error {
+	if readSystemID(h.data) == 0 {
+		return errors.New("the data directory has no readable control file")
+	}
 	if err := h.tryToKeepForArchive(name, transfer); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -31,8 +34,10 @@ func (h *localServer) tryToKeepForArchive(name string, transfer func(from, to st
 	if errors.Is(err, os.ErrNotExist) {
 		_, err = os.Stat(to) // an interrupted attempt may have moved it
 	}
-	if err == nil { // the directories may be new
-		err = errors.Join(h.sync(h.unarchivedDir()), h.sync(filepath.Dir(h.unarchivedDir())), h.sync(filepath.Dir(h.data)))
+	for _, dir := range []string{h.unarchivedDir(), filepath.Dir(h.unarchivedDir()), h.data + ".unarchived", filepath.Dir(h.data)} {
+		if err == nil { // the directories may be new
+			err = h.sync(dir)
+		}
 	}
 	if err != nil {
 		return err

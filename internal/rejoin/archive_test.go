@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,29 +10,34 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-func TestWALOfAnotherClusterIsNotArchived(t *testing.T) {
+func listKeptFiles(n *pgcluster.Node) []string {
+	return listReadyFiles((&localServer{data: n.DataDir()}).unarchivedDir())
+}
+
+// Another cluster uses the data directory's path for a while.
+func TestKeptWALIsArchivedOnlyByItsCluster(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 0, map[string]string{"archive_mode": "on", "archive_command": "test %p = pg_wal/%f || touch ../offered-%f"})
+	settings := map[string]string{"archive_mode": "on", "archive_command": "touch ../offered-%f"}
+	u := newUnattended(t, 0, settings)
 	n := u.cluster.Nodes()[0]
+	must(t, n.Stop(pgcluster.Fast))
 	r := u.newRejoin(n, n)
 	h, err := r.locateServer(soon(t))
 	must(t, err)
-	create := func(_, to string) error { return h.writeFile(to, nil) }
-	for _, c := range []struct {
-		system, name string
-		keepsAnother bool
-	}{{"7", "a", false}, {"8", "b", true}} {
-		must(t, h.tryToKeepForArchive(c.name, c.system, create))
-		if c.keepsAnother {
-			must(t, h.keepForArchive("own", create))
-		}
+	must(t, h.keepForArchive("kept", func(_, to string) error { return h.writeFile(to, nil) }))
+	own, err := os.ReadFile(h.path("global/pg_control"))
+	must(t, err)
+	other := slices.Clone(own)
+	other[0]++
+	for i, control := range [][]byte{other, own} {
+		must(t, h.writeFile(h.path("global/pg_control"), control))
 		must(t, r.ArchiveKeptWAL(soon(t)))
-		if _, err := os.Stat(filepath.Join(h.data+".unarchived-"+c.system, "pg_wal", c.name)); err != nil {
-			t.Errorf("the file is not set aside: %v", err)
+		if offered, _ := filepath.Glob(h.path("../offered-kept")); len(offered) != i {
+			t.Errorf("with control file %d: archived %v", i, offered)
 		}
 	}
-	if offered, _ := filepath.Glob(h.path("../offered-*")); len(offered) != 1 || filepath.Base(offered[0]) != "offered-own" {
-		t.Errorf("archived %v", offered)
+	if _, err := os.Stat(h.data + ".unarchived"); err == nil {
+		t.Error("the empty directory remains")
 	}
 }
 
@@ -62,8 +68,13 @@ func TestReceivedWALIsKeptAfterAChangeOfArchiveMode(t *testing.T) {
 			r := u.newRejoin(next, old)
 			r.RunningArchiveMode = running
 			must(t, r.KeepReceivedWAL(soon(t), archived, 2, map[string]bool{}, func(uint32) bool { return true }))
-			if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Equal(kept, want) {
+			if kept := listKeptFiles(next); !slices.Equal(kept, want) {
 				t.Errorf("kept %v, want %v", kept, want)
+			}
+			must(t, errors.Join(os.RemoveAll(next.DataDir()+".unarchived"), os.Remove(filepath.Join(next.DataDir(), "pg_wal", want[0]))))
+			must(t, os.Remove(filepath.Join(next.DataDir(), "pg_wal/archive_status", want[0]+".done")))
+			if err := r.KeepReceivedWAL(soon(t), archived, 2, map[string]bool{}, func(uint32) bool { return true }); !errors.Is(err, ErrArchiveGap) {
+				t.Errorf("without the segment: %v", err)
 			}
 		})
 	}

@@ -2,9 +2,11 @@ package rejoin
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -40,6 +42,15 @@ func (h *localServer) readControlData(ctx context.Context) (controlData, error) 
 		return controlData{}, err
 	}
 	return parseControlData(out.stdout, string(label))
+}
+
+// readSystemID returns the system identifier in a data directory, or 0. It runs no program.
+func readSystemID(data string) uint64 {
+	control, _ := os.ReadFile(filepath.Join(data, "global", "pg_control"))
+	if len(control) < 8 {
+		return 0
+	}
+	return binary.NativeEndian.Uint64(control)
 }
 
 func parseControlData(text, backupLabel string) (c controlData, err error) {

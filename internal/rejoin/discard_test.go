@@ -120,7 +120,7 @@ func testUnarchivedWALOfARunningFollower(t *testing.T, keep func(*Rejoin, contex
 	u.awaitRows(old, next)
 
 	must(t, keep(u.newRejoin(old, next), soon(t)))
-	kept, left := listReadyFiles(old.DataDir()+".unarchived/pg_wal"), listReadyFiles(old.DataDir()+"/pg_wal")
+	kept, left := listKeptFiles(old), listReadyFiles(old.DataDir()+"/pg_wal")
 	if !slices.Contains(kept, segment) || len(left) > 0 {
 		t.Errorf("kept %v and left %v, want %s kept", kept, left, segment)
 	}
@@ -302,7 +302,7 @@ func TestCopyKeepsASegmentWithoutItsMark(t *testing.T) {
 	must(t, errors.Join(old.Stop(pgcluster.Immediate), os.Remove(filepath.Join(old.DataDir(), "pg_wal/archive_status", segment+".ready"))))
 	u.promote(next)
 	must(t, u.newRejoin(old, next).Clone(soon(t), CloneOptions{Replace: true, NoStart: true}))
-	if kept := listReadyFiles(old.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segment) {
+	if kept := listKeptFiles(old); !slices.Contains(kept, segment) {
 		t.Errorf("kept %v, want %s", kept, segment)
 	}
 }
@@ -441,16 +441,16 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 	r := u.newRejoin(next, old)
 	for takeOver, want := range []int{0, 2} {
 		must(t, r.KeepReceivedWAL(soon(t), segments[0], 2, map[string]bool{}, func(timeline uint32) bool { return timeline == uint32(takeOver) }))
-		if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Equal(kept, segments[1:1+want]) {
+		if kept := listKeptFiles(next); !slices.Equal(kept, segments[1:1+want]) {
 			t.Errorf("kept %v, want %v", kept, segments[1:1+want])
 		}
 	}
 	must(t, r.KeepReceivedWAL(soon(t), NothingArchived, 2, map[string]bool{segments[0]: true}, func(uint32) bool { return true }))
-	if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); slices.Contains(kept, segments[0]) {
+	if kept := listKeptFiles(next); slices.Contains(kept, segments[0]) {
 		t.Errorf("%s was kept again", segments[0])
 	}
 	must(t, r.KeepReceivedWAL(soon(t), NothingArchived, 2, map[string]bool{}, func(uint32) bool { return true }))
-	if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segments[0]) {
+	if kept := listKeptFiles(next); !slices.Contains(kept, segments[0]) {
 		t.Errorf("with nothing known of the archive: kept %v", kept)
 	}
 	stopped, stop := context.WithCancel(t.Context())
