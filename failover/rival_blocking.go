@@ -16,7 +16,8 @@ import (
 // healthy leader does not count.
 func (in *Input) hasLedSinceLeader(n *Node) bool {
 	d := &in.Decree
-	if n.Dead || n.Fenced || d.Change != nil && in.isServerAt(n, d.Change.Target) {
+	latest := cmp.Or(d.Leader, in.formerLeader())
+	if latest == "" || n.Dead || n.Fenced || d.Change != nil && in.isServerAt(n, d.Change.Target) {
 		return false
 	}
 	var led topology.Instant
@@ -26,7 +27,7 @@ func (in *Input) hasLedSinceLeader(n *Node) bool {
 	if n.agentLed.timeline > d.Timeline {
 		led = max(led, n.agentLed.at)
 	}
-	leader := in.nodeAt(cmp.Or(d.Leader, in.formerLeader()))
+	leader := in.nodeAt(latest)
 	wasStopped := n.stopOrderedAt != 0 && led.Since(n.stopOrderedAt) < in.Timeout
 	return in.isPromotedRival(n) || led != 0 && !wasStopped && (leader == nil || led >= leader.Led)
 }

@@ -187,3 +187,12 @@ func TestUnreachedLeaderIsNotKeptOnAFollowersWord(t *testing.T) {
 		}
 	}
 }
+
+func TestNoServerIsARivalBeforeALeaderIsRecorded(t *testing.T) {
+	in := newAgentInput()
+	in.Decree = Decree{}
+	in.Nodes[0].Led, in.Nodes[0].Wrote = in.Now, 100
+	if n := in.findBlockingRival(); n != nil {
+		t.Errorf("%s is a rival", n.Address)
+	}
+}
