@@ -45,12 +45,12 @@ func (h *localServer) findArchiveMode(ctx context.Context) (string, error) {
 	return h.readSetting(ctx, "archive_mode")
 }
 
-// wasMarkedInEarlierRun reports whether a file was marked as archived before the server's latest start. Its
-// archive_mode may have been on then, with which a follower marks what it receives.
-func (h *localServer) wasMarkedInEarlierRun(name string) bool {
+// wasArchivedInThisRun reports whether a server with archive_mode always has archived a file since its latest start.
+// Before that, the mode may have been on, with which a follower marks what it receives as archived.
+func (h *localServer) wasArchivedInThisRun(name string) bool {
 	mark, err := os.Stat(h.path("pg_wal/archive_status/" + name + ".done"))
 	start, startErr := os.Stat(h.path("postmaster.opts"))
-	return err == nil && (startErr != nil || !mark.ModTime().After(start.ModTime()))
+	return err == nil && startErr == nil && mark.ModTime().After(start.ModTime())
 }
 
 // holdsUnarchivedWALAsFollower reports whether the server runs as a follower, and has WAL from its time
@@ -252,7 +252,7 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	isLeftToServer := func(name string) bool {
 		_, missing := os.Stat(h.path("pg_wal/" + name))
 		usesLibrary := command == "" // only the server can call its archive_library
-		return h.hasArchiveStatus(name, ".ready") || mode == "always" && missing == nil && (usesLibrary || !h.wasMarkedInEarlierRun(name))
+		return h.hasArchiveStatus(name, ".ready") || mode == "always" && missing == nil && (usesLibrary || h.wasArchivedInThisRun(name))
 	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
@@ -299,6 +299,9 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 		default:
 			kept[name] = true
 			waiting++
+			if h.isUnmarked(name) { // see MarkEarlierWAL
+				_ = h.markArchived(name) // otherwise it is offered to the archive twice
+			}
 		}
 	}
 	if known && len(gone) > 0 { // otherwise they are history files from before the server was copied

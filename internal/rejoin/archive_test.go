@@ -6,8 +6,10 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func listKeptFiles(n *pgcluster.Node) []string {
@@ -61,10 +63,16 @@ func TestReceivedWALIsKeptAfterAChangeOfArchiveMode(t *testing.T) {
 				must(t, next.Stop(pgcluster.Fast))
 				must(t, next.Start(soon(t)))
 			}
-			if last := finishSegment(); running == "on" { // otherwise the server archives it
-				want = append(want, last)
+			if own := finishSegment(); running == "on" { // otherwise the server archives it
+				want = append(want, own)
 			}
+			unmarked := finishSegment() // as if the WAL receiver had been stopped in its padding
+			want = append(want, unmarked)
 			u.promote(next)
+			status := filepath.Join(next.DataDir(), "pg_wal/archive_status", unmarked)
+			for begun := time.Now(); os.Remove(status+".done") != nil && time.Since(begun) < time.Minute; {
+				pgtest.Pause(begun)
+			}
 			r := u.newRejoin(next, old)
 			r.RunningArchiveMode = running
 			must(t, r.KeepReceivedWAL(soon(t), archived, 2, map[string]bool{}, func(uint32) bool { return true }))

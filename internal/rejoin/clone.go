@@ -223,7 +223,7 @@ func (j *job) checkNewServer(ctx context.Context, name string) error {
 	}
 	err := j.leader.conn.QueryRow(ctx, `SELECT pg_is_in_recovery(), current_setting('server_version_num')::int / 10000,
  (pg_stat_file('postgresql.conf', true)).size IS NOT NULL,
- $1 = current_setting('cluster_name') OR EXISTS (SELECT FROM pg_stat_replication WHERE application_name = $1),
+ lower($1) = lower(current_setting('cluster_name')) OR EXISTS (SELECT FROM pg_stat_replication WHERE lower(application_name) = lower($1)),
  $2 = current_setting('primary_slot_name') OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND active)`,
 		name, j.Slot).Scan(&follower, &j.major, &hasConfig, &nameTaken, &slotTaken)
 	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }

@@ -362,6 +362,10 @@ func TestClone(t *testing.T) {
 	must(t, leader.Set(soon(t), "recovery_min_apply_delay", "0"))                     // the copy must not be delayed
 	must(t, (&localServer{Rejoin: r}).appendToFile(leader.DataDir()+"/postgresql.conf", "recovery_min_apply_delay = '1h'\n"))
 	must(t, errors.Join(os.Symlink("postgresql.conf", leader.DataDir()+"/linked.conf"), os.Symlink(AgentGuardFile, leader.DataDir()+"/standby.signal")))
+	same := *r
+	if err := same.Clone(soon(t), CloneOptions{Name: strings.ToUpper(leader.Name())}); err == nil || !strings.Contains(err.Error(), "has the name") {
+		t.Fatalf("with the leader's name in another case: %v", err)
+	}
 	var copied uint64
 	r.Progress = func(bytes, _ uint64) { copied = bytes }
 	must(t, r.Clone(soon(t), o))

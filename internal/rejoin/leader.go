@@ -198,8 +198,8 @@ func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more 
 // because synchronous_standby_names could not distinguish them.
 func (s *leaderConn) warnIfStandbyNameInUse(ctx context.Context, name string) {
 	var taken bool
-	err := s.conn.QueryRow(ctx, `SELECT $1 = current_setting('cluster_name') OR EXISTS (
- SELECT FROM pg_stat_replication WHERE application_name = $1 AND pid IS DISTINCT FROM
+	err := s.conn.QueryRow(ctx, `SELECT lower($1) = lower(current_setting('cluster_name')) OR EXISTS (
+ SELECT FROM pg_stat_replication WHERE lower(application_name) = lower($1) AND pid IS DISTINCT FROM
  (SELECT active_pid FROM pg_replication_slots WHERE slot_name = $2))`, name, s.slot).Scan(&taken)
 	if err == nil && taken && name != "" {
 		s.Log.Warn("another server has the same name; set a unique cluster_name", "name", name)
