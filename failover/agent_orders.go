@@ -49,8 +49,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline))
 		}
 	case in.isServerAt(n, d.Leader):
-		// Only a healthy leader gets a rival fenced. A failover adopts that server, or leaves the choice to an operator.
-		if request.Resume == d.Timeline && response.Fence == "" && in.findRivalWithCommits() == nil {
+		if request.Resume == d.Timeline && response.Fence == "" && !in.isResumeBlockedByRival() {
 			response.Resume = in.findRequiredWAL(n)
 		}
 	default:

@@ -59,6 +59,28 @@ func (in *Input) findRivalWithCommits() *Node {
 	return nil
 }
 
+// isLeaderBackWithMoreCommits reports whether the recorded or former leader runs again, as a follower because of its
+// agent's standby.signal, and has commits that the rival lacks. Without an agent, it would simply have remained the leader.
+func (in *Input) isLeaderBackWithMoreCommits(rival *Node) bool {
+	leader, timeline := in.findLatestLeader(), in.Decree.Timeline
+	branch, known := in.findBranch(rival)
+	if !known || leader == nil || leader == rival || !(leader.InRecovery || in.isNowFollower(leader)) || leader.Timeline != timeline {
+		return false
+	}
+	committed := in.highestAckedCommitLSN(timeline)
+	if in.Committed.Timeline == timeline {
+		committed = max(committed, in.Committed.LSN)
+	}
+	return committed > branch && leader.Replayed > branch
+}
+
+// isResumeBlockedByRival reports whether the recorded leader must not start as the leader again. It would get the rival
+// fenced, whereas a failover adopts that server, or leaves the choice to an operator.
+func (in *Input) isResumeBlockedByRival() bool {
+	rival := in.findRivalWithCommits()
+	return rival != nil && !in.isLeaderBackWithMoreCommits(rival)
+}
+
 // isUndisturbedSwitchover reports whether the change replaces a healthy leader as planned. It then fences a rival.
 func (in *Input) isUndisturbedSwitchover() bool {
 	c := in.Decree.Change

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // A blocked promotion may become possible again after an operator has promoted another follower.
@@ -194,5 +195,39 @@ func TestNoServerIsARivalBeforeALeaderIsRecorded(t *testing.T) {
 	in.Nodes[0].Led, in.Nodes[0].Wrote = in.Now, 100
 	if n := in.findBlockingRival(); n != nil {
 		t.Errorf("%s is a rival", n.Address)
+	}
+}
+
+// Someone promotes a follower while the leader restarts, and the agent's standby.signal makes that a follower.
+func TestLeaderThatIsBackIsPreferredToARivalThatLacksCommits(t *testing.T) {
+	for name, c := range map[string]struct{ back, lacks bool }{
+		"the leader is back":                {true, true},
+		"control: it is still down":         {false, true},
+		"control: the rival has everything": {true, false},
+	} {
+		w := newWorldWithStaleFollower(t)
+		w.storeSync(new(w.buildInput()))
+		rival := w.servers[1]
+		if c.lacks {
+			rival = w.servers[2]
+		}
+		acked := []lsn.Position{{Timeline: 1, LSN: w.servers[0].received}}
+		w.injectBug = func(in *Input) { in.Acked = acked }
+		w.servers[0].up = false
+		w.advance(time.Millisecond)
+		w.promoteByHand(rival)
+		if c.back {
+			w.servers[0].startAsFollower()
+		}
+		w.advance(time.Millisecond)
+		in, want := w.buildInput(), c.back && c.lacks
+		in.Acked = acked
+		if resume := in.buildAgentResponse(&in.Nodes[0], agentproto.Request{Resume: 1}, 0).Resume; (resume != 0) != want {
+			t.Errorf("%s: resume at %v", name, resume)
+		}
+		w.advance(time.Minute) // it does not resume after all
+		if last := w.runUntilStable(); (w.decree.Leader == rival.address) == want {
+			t.Errorf("%s: leader %q; last %+v", name, w.decree.Leader, last)
+		}
 	}
 }

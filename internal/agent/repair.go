@@ -234,6 +234,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	if now, _ := r.snapshot(); now.serverChanged.After(s.serverChanged) {
 		s.stoppedByUs = false // it has run since, and an operator may have stopped it
 	}
+	if errors.Is(err, errResumeWithdrawn) {
+		return errServerChanged // plan again
+	}
 	if next == resumeLeader {
 		if s.resumeFailed = err != nil; s.guard.ShutDownPID == 0 { // an abandoned switchover is no crash
 			s.resumedAt = [2]time.Time{s.repairedAt, s.resumedAt[0]}

@@ -11,6 +11,9 @@ import (
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
+// errResumeWithdrawn is no failed attempt, because the server is unchanged, and the coordinator may allow it again.
+var errResumeWithdrawn = errors.New("the coordinator no longer allows it")
+
 // resumeLeader starts the server as the leader of its timeline again, under the lease that came with
 // the order. The server may be running as a follower, because of its guard.
 func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
@@ -25,7 +28,9 @@ func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
 	complete, err := job.HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume)
 	r.observeServer()
 	switch now, _ := r.snapshot(); {
-	case now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()): // a promotion renames the last segment
+	case now.order.Resume == 0:
+		return errResumeWithdrawn
+	case now.server.writable || !now.hasLease(time.Now()): // a promotion renames the last segment
 		return errors.New("a failover has begun meanwhile")
 	case err != nil:
 		return err

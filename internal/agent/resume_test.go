@@ -1,11 +1,16 @@
 package agent
 
 import (
+	"errors"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestRecoveryInPlaceEndsWithItsLease(t *testing.T) {
@@ -40,6 +45,24 @@ func TestRecentCrashesDoNotHoldUpAnAbandonedSwitchover(t *testing.T) {
 	for pid, want := range map[int]bool{0: false, 7: true} {
 		if s.guard.ShutDownPID = pid; s.wantsToResume() != want {
 			t.Errorf("after the shutdown of postmaster %d: %v", pid, !want)
+		}
+	}
+}
+
+// The coordinator withdraws its consent while the agent checks the WAL, and may give it again.
+func TestWithdrawnResumeIsNoFailure(t *testing.T) {
+	t.Parallel()
+	cluster := pgtest.Start(t, pgcluster.Options{})
+	n := cluster.Leader()
+	must(t, n.Stop(pgcluster.Fast))
+	a, err := newAgent(Options{Node: n.Addr(), Data: n.DataDir(), Bin: filepath.Dir(cluster.Program("postgres")), Command: n.Command})
+	must(t, err)
+	for resume, fails := range map[lsn.LSN]bool{0: false, 1: true} { // the second has no lease
+		a.state.order.Resume = resume
+		r := repairer{agent: a, quietSince: time.Now()}
+		r.situation.timeout, r.situation.guard.Timeline = time.Minute, 1
+		if err := r.carryOut(t.Context(), resumeLeader, ""); errors.Is(err, errServerChanged) == fails || r.situation.resumeFailed != fails {
+			t.Errorf("with the order %v: %v; it counts as failed: %v", resume, err, r.situation.resumeFailed)
 		}
 	}
 }
