@@ -57,8 +57,8 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, and no running proxy has seen that server fail", lost, c.Old)
 	case lost > in.MaxLost:
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", lost, c.Old, in.MaxLost)
-	case in.isLeaderBackWithMoreCommits(rival):
-		return fmt.Sprintf("%s runs again, and has commits that it lacks", c.Old)
+	case in.isLeaderBackWithMoreWAL(rival):
+		return fmt.Sprintf("%s runs again, and has WAL that it lacks", c.Old)
 	case outlived && lost > 0:
 		return fmt.Sprintf("%s was still the leader then, and has written %d bytes that it lacks", c.Old, lost)
 	case outlived && branch > max(in.oldLeaderEndLSN(), old.Wrote, old.Replayed):

@@ -26,10 +26,11 @@ func (in *Input) planFailover() Step {
 		return s
 	}
 	if rival := in.findPromotedRival(); rival != nil {
-		return in.planAdoption(rival)
+		return in.measureOldLeaderFirst(in.planAdoption(rival))
 	}
 	if rival := in.findRivalWithCommits(); rival != nil {
-		return in.newBlockedStep("someone has promoted %s, which no longer accepts writes, but may have commits that no other server has", rival.Address)
+		const why = "someone has promoted %s, which no longer accepts writes, but may have commits that no other server has"
+		return in.measureOldLeaderFirst(in.newBlockedStep(why, rival.Address))
 	}
 	if evidence := in.findLateRestoreEvidence(); evidence != "" {
 		next := *c

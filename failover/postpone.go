@@ -135,7 +135,7 @@ func (in *Input) adviseOnPostponement(s Step) string {
 		return limitRemedy
 	}
 	if rival := in.findRivalWithCommits(); rival != nil {
-		return fmt.Sprintf("someone has promoted %s, which may have commits that no other server has; to make it the leader, %s; otherwise %s",
+		return fmt.Sprintf("someone has promoted %s, which may have commits that no other server has; to make it the leader, %s; otherwise run lsnproxy server dead %[1]s, and %[3]s",
 			rival.Address, seePromotionRecipe, in.adviseOnEndingPostponement(s))
 	}
 	return in.adviseOnEndingPostponement(s)

@@ -59,26 +59,29 @@ func (in *Input) findRivalWithCommits() *Node {
 	return nil
 }
 
-// isLeaderBackWithMoreCommits reports whether the recorded or former leader runs again, as a follower because of its
-// agent's standby.signal, and has commits that the rival lacks. Without an agent, it would simply have remained the leader.
-func (in *Input) isLeaderBackWithMoreCommits(rival *Node) bool {
-	leader, timeline := in.findLatestLeader(), in.Decree.Timeline
+// isLeaderBackWithMoreWAL reports whether the recorded or former leader runs again, as a follower because of its agent's
+// standby.signal, and has WAL that the rival lacks, which may hold commits. Without an agent, it would have remained the leader.
+func (in *Input) isLeaderBackWithMoreWAL(rival *Node) bool {
+	leader := in.findLatestLeader()
 	branch, known := in.findBranch(rival)
-	if !known || leader == nil || leader == rival || !(leader.InRecovery || in.isNowFollower(leader)) || leader.Timeline != timeline {
-		return false
+	return known && leader != nil && (leader.InRecovery || in.isNowFollower(leader)) && leader.Timeline == in.Decree.Timeline && leader.Replayed > branch
+}
+
+// measureOldLeaderFirst returns next, unless that is blocked while the former leader runs as a follower without a source.
+// It reports the end of its WAL only once it is detached, and "server dead" needs that to rule out a loss.
+func (in *Input) measureOldLeaderFirst(next Step) Step {
+	n := in.nodeAt(in.Decree.Change.Old)
+	if !next.Blocked || n == nil || !in.isNowFollower(n) || !n.Unread || n.Upstream != "" || n.Quieted || n.Refused[StopReceiver] != "" {
+		return next
 	}
-	committed := in.highestAckedCommitLSN(timeline)
-	if in.Committed.Timeline == timeline {
-		committed = max(committed, in.Committed.LSN)
-	}
-	return committed > branch && leader.Replayed > branch
+	return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "detaching " + n.Address + " to get a final LSN"}
 }
 
 // isResumeBlockedByRival reports whether the recorded leader must not start as the leader again. It would get the rival
 // fenced, whereas a failover adopts that server, or leaves the choice to an operator.
 func (in *Input) isResumeBlockedByRival() bool {
 	rival := in.findRivalWithCommits()
-	return rival != nil && !in.isLeaderBackWithMoreCommits(rival)
+	return rival != nil && !in.isLeaderBackWithMoreWAL(rival)
 }
 
 // isUndisturbedSwitchover reports whether the change replaces a healthy leader as planned. It then fences a rival.

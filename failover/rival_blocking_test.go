@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
-	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // A blocked promotion may become possible again after an operator has promoted another follower.
@@ -199,7 +198,7 @@ func TestNoServerIsARivalBeforeALeaderIsRecorded(t *testing.T) {
 }
 
 // Someone promotes a follower while the leader restarts, and the agent's standby.signal makes that a follower.
-func TestLeaderThatIsBackIsPreferredToARivalThatLacksCommits(t *testing.T) {
+func TestLeaderThatIsBackIsPreferredToARivalThatLacksWAL(t *testing.T) {
 	for name, c := range map[string]struct{ back, lacks bool }{
 		"the leader is back":                {true, true},
 		"control: it is still down":         {false, true},
@@ -211,8 +210,6 @@ func TestLeaderThatIsBackIsPreferredToARivalThatLacksCommits(t *testing.T) {
 		if c.lacks {
 			rival = w.servers[2]
 		}
-		acked := []lsn.Position{{Timeline: 1, LSN: w.servers[0].received}}
-		w.injectBug = func(in *Input) { in.Acked = acked }
 		w.servers[0].up = false
 		w.advance(time.Millisecond)
 		w.promoteByHand(rival)
@@ -221,13 +218,25 @@ func TestLeaderThatIsBackIsPreferredToARivalThatLacksCommits(t *testing.T) {
 		}
 		w.advance(time.Millisecond)
 		in, want := w.buildInput(), c.back && c.lacks
-		in.Acked = acked
 		if resume := in.buildAgentResponse(&in.Nodes[0], agentproto.Request{Resume: 1}, 0).Resume; (resume != 0) != want {
 			t.Errorf("%s: resume at %v", name, resume)
 		}
 		w.advance(time.Minute) // it does not resume after all
 		if last := w.runUntilStable(); (w.decree.Leader == rival.address) == want {
 			t.Errorf("%s: leader %q; last %+v", name, w.decree.Leader, last)
+		}
+	}
+}
+
+func TestFormerLeaderIsMeasuredWhileARivalBlocks(t *testing.T) {
+	for upstream, want := range map[string]Do{"": StopReceiver, "n3:5432": Wait} { // the rival may need its standby
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.Rivals = []string{"n3:5432"}
+		old := &in.Nodes[0]
+		old.Follower, old.Unread, old.Upstream, in.Nodes[2].Failed = true, true, upstream, "connection refused"
+		if s := Next(*in); s.Do != want || s.Blocked != (want == Wait) {
+			t.Errorf("with the source %q: %+v", upstream, s)
 		}
 	}
 }
