@@ -169,13 +169,13 @@ const finishedFile = OwnFilePrefix + "finished"
 const maxFinishedTimelines = 32
 
 // FinishedTimelines returns the timelines whose WAL the server has archived as their leader. If kept
-// is set, some of that WAL may still wait for [Rejoin.ArchiveKeptWAL]. Data must be a resolved path.
+// is set, some of that WAL still waits for [Rejoin.ArchiveKeptWAL]. Data must be a resolved path.
 func (r *Rejoin) FinishedTimelines() (timelines []uint32, kept bool) {
 	_ = json.Unmarshal(ReadOwnFile(r.Data, finishedFile), &timelines) // without the list, the leader archives that WAL
-	if _, missing := os.Stat(r.Data + ".unarchived"); missing != nil {
-		return timelines, false
+	if _, missing := os.Stat(r.Data + ".unarchived"); missing == nil && readSystemID(r.Data) == 0 {
+		return nil, false // what is kept cannot be found, so the leader must archive it
 	}
-	return timelines, readSystemID(r.Data) == 0 || len(listReadyFiles((&localServer{data: r.Data}).unarchivedDir())) > 0
+	return timelines, len(listReadyFiles((&localServer{data: r.Data}).unarchivedDir())) > 0
 }
 
 // RecordFinishedTimeline adds a timeline to [Rejoin.FinishedTimelines], unless it is 0.
@@ -249,11 +249,6 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	if err != nil {
 		return err
 	}
-	isLeftToServer := func(name string) bool {
-		_, missing := os.Stat(h.path("pg_wal/" + name))
-		usesLibrary := command == "" // only the server can call its archive_library
-		return h.hasArchiveStatus(name, ".ready") || mode == "always" && missing == nil && (usesLibrary || h.wasArchivedInThisRun(name))
-	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
 		return err
@@ -285,8 +280,15 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	}
 	waiting := len(listReadyFiles(h.unarchivedDir()))
 	for _, name := range names {
-		if kept[name] || isLeftToServer(name) || !takeOver(parseTimelineOfFile(name)) {
+		if kept[name] || h.hasArchiveStatus(name, ".ready") || mode == "always" && h.wasArchivedInThisRun(name) || !takeOver(parseTimelineOfFile(name)) {
 			continue // this agent, PostgreSQL or a former leader archives it
+		}
+		if _, missing := os.Stat(h.path("pg_wal/" + name)); missing == nil && mode == "always" && command == "" {
+			if err := h.markReady(name); err != nil { // only the server can call its archive_library
+				return err
+			}
+			kept[name] = true
+			continue
 		}
 		if free, _ := findFreeSpace(filepath.Dir(h.data)); !hasRoomForCopy(waiting, free, size) { // 0 if unknown
 			return ErrNoRoom

@@ -29,6 +29,10 @@ func TestKeptWALIsArchivedOnlyByItsCluster(t *testing.T) {
 	must(t, h.keepForArchive("kept", func(_, to string) error { return h.writeFile(to, nil) }))
 	own, err := os.ReadFile(h.path("global/pg_control"))
 	must(t, err)
+	must(t, errors.Join(r.RecordFinishedTimeline(1), os.Remove(h.path("global/pg_control"))))
+	if timelines, _ := r.FinishedTimelines(); timelines != nil {
+		t.Errorf("without a control file, the server answers for timelines %v", timelines)
+	}
 	other := slices.Clone(own)
 	other[0]++
 	for i, control := range [][]byte{other, own} {
@@ -79,8 +83,17 @@ func TestReceivedWALIsKeptAfterAChangeOfArchiveMode(t *testing.T) {
 			if kept := listKeptFiles(next); !slices.Equal(kept, want) {
 				t.Errorf("kept %v, want %v", kept, want)
 			}
+			if running == "always" {
+				query(t, next, "ALTER SYSTEM SET archive_command = ''") // as with an archive_library
+				must(t, next.Stop(pgcluster.Fast))
+				must(t, r.KeepReceivedWAL(soon(t), archived, 2, map[string]bool{}, func(uint32) bool { return true }))
+				if ready := listReadyFiles(next.DataDir() + "/pg_wal"); !slices.Contains(ready, want[0]) {
+					t.Errorf("%s is not given to the server, only %v", want[0], ready)
+				}
+			}
 			must(t, errors.Join(os.RemoveAll(next.DataDir()+".unarchived"), os.Remove(filepath.Join(next.DataDir(), "pg_wal", want[0]))))
-			must(t, os.Remove(filepath.Join(next.DataDir(), "pg_wal/archive_status", want[0]+".done")))
+			status = filepath.Join(next.DataDir(), "pg_wal/archive_status", want[0])
+			must(t, errors.Join(os.RemoveAll(status+".done"), os.RemoveAll(status+".ready")))
 			if err := r.KeepReceivedWAL(soon(t), archived, 2, map[string]bool{}, func(uint32) bool { return true }); !errors.Is(err, ErrArchiveGap) {
 				t.Errorf("without the segment: %v", err)
 			}
