@@ -46,7 +46,7 @@ func (in *Input) planKeepSilentLeader() (Step, bool) {
 		return Step{}, false
 	}
 	if in.canKeepUnreached(old) {
-		if old.Seen == 0 && old.Failed == "" { // it may run as a follower, from which the others stream
+		if old.awaitsFirstHealthCheck() { // it may run as a follower, from which the others stream
 			return Step{Phase: Measure, Node: old.Address, Why: "waiting for a health check of " + old.Address}, true
 		}
 		if s, ok := in.planKeepLeaderInContact(old); ok { // the failover must not wait instead: what it has recorded would become outdated

@@ -159,6 +159,9 @@ type Node struct {
 // isReachable reports whether the latest health check succeeded.
 func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 
+// awaitsFirstHealthCheck reports whether no health check has succeeded or failed yet.
+func (n *Node) awaitsFirstHealthCheck() bool { return n.Seen == 0 && n.Failed == "" }
+
 // isReplayHeld reports whether replay stands still for a reason that is no fault of the follower. It then
 // ignores a new primary_conninfo, and does not reconnect its WAL receiver.
 func (n *Node) isReplayHeld() bool { return n.Held || n.Delayed || n.Conflicted }

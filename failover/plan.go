@@ -356,7 +356,7 @@ func (in *Input) adoptExistingLeader() Step {
 const reasonNoHealthCheck = "waiting for the first health check of every node"
 
 func (in *Input) awaitsFirstHealthCheck() bool {
-	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Seen == 0 && n.Failed == "" })
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.awaitsFirstHealthCheck() })
 }
 
 // newestRecordedTimeline returns the newest timeline that is known to have had this cluster's leader.
