@@ -245,9 +245,13 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	if err != nil || mode == "off" {
 		return err
 	}
-	command, err := h.readSetting(ctx, "archive_command")
-	if err != nil {
-		return err
+	usesLibrary := false
+	if mode == "always" {
+		command, err := h.readSetting(ctx, "archive_command")
+		if err != nil {
+			return err
+		}
+		usesLibrary = command == ""
 	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
@@ -283,7 +287,7 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 		if kept[name] || h.hasArchiveStatus(name, ".ready") || mode == "always" && h.wasArchivedInThisRun(name) || !takeOver(parseTimelineOfFile(name)) {
 			continue // this agent, PostgreSQL or a former leader archives it
 		}
-		if _, missing := os.Stat(h.path("pg_wal/" + name)); missing == nil && mode == "always" && command == "" {
+		if _, missing := os.Stat(h.path("pg_wal/" + name)); missing == nil && usesLibrary {
 			if err := h.markReady(name); err != nil { // only the server can call its archive_library
 				return err
 			}

@@ -22,8 +22,8 @@ func (h *localServer) keepForArchive(name string, transfer func(from, to string)
 }
 
 func (h *localServer) tryToKeepForArchive(name string, transfer func(from, to string) error) error {
-	status := filepath.Join(h.unarchivedDir(), "archive_status")
-	to := filepath.Join(h.unarchivedDir(), name)
+	walDir := h.unarchivedDir()
+	status, to := filepath.Join(walDir, "archive_status"), filepath.Join(walDir, name)
 	if _, err := os.Stat(filepath.Join(status, name+".ready")); err == nil {
 		return nil
 	}
@@ -34,7 +34,7 @@ func (h *localServer) tryToKeepForArchive(name string, transfer func(from, to st
 	if errors.Is(err, os.ErrNotExist) {
 		_, err = os.Stat(to) // an interrupted attempt may have moved it
 	}
-	for _, dir := range []string{h.unarchivedDir(), filepath.Dir(h.unarchivedDir()), h.data + ".unarchived", filepath.Dir(h.data)} {
+	for _, dir := range []string{walDir, filepath.Dir(walDir), h.data + ".unarchived", filepath.Dir(h.data)} {
 		if err == nil { // the directories may be new
 			err = h.sync(dir)
 		}
