@@ -18,7 +18,7 @@ func (n *Node) isSameServer(o *Node) bool {
 // isRestartOf reports whether n and o are two addresses of one server that has restarted: n was
 // checked after the restart, while o is unreachable and still holds the state from before it.
 func (n *Node) isRestartOf(o *Node) bool {
-	return o.Failed != "" && o.Seen < n.Began && slices.Contains(n.Runs, o.Identity.Run)
+	return o.Failed != "" && o.Seen < n.Began && n.Port == o.Port && slices.Contains(n.Runs, o.Identity.Run)
 }
 
 // earlierStartTimes returns the start times that n's server had before its restarts, given the

@@ -17,6 +17,9 @@ func TestDedupNodes(t *testing.T) {
 	node := func(address string, run int64, failed string) Node {
 		return Node{Address: address, System: 7, Seen: 1, Identity: Identity{Run: run}, Failed: failed}
 	}
+	onPort := func(address string, port int) Node {
+		return Node{Address: address, System: 7, Seen: 1, Identity: Identity{Run: 1, Port: port}}
+	}
 	change := &Change{Old: "a", Target: "c"}
 	for _, c := range []struct {
 		decree Decree
@@ -24,6 +27,7 @@ func TestDedupNodes(t *testing.T) {
 		want   string
 	}{
 		{Decree{}, []Node{node("a", 1, ""), node("b", 1, ""), node("c", 2, "")}, "a c"},
+		{Decree{}, []Node{onPort("a", 5432), onPort("b", 5433), onPort("c", 5432)}, "a b"}, // started in the same microsecond
 		{Decree{}, []Node{node("a", 1, "down"), node("b", 1, ""), node("c", 2, "")}, "b c"},
 		{Decree{Leader: "b"}, []Node{node("a", 1, ""), node("b", 1, ""), node("c", 2, "")}, "b c"},
 		{Decree{Leader: "b"}, []Node{node("a", 1, ""), node("b", 1, "down"), node("d", 1, "")}, "a b"},
@@ -148,4 +152,16 @@ func TestLeaderOfTwoNames(t *testing.T) {
 	must(t, os.Remove(filepath.Join(w.nodes[1].DataDir(), "standby.signal")))
 	must(t, w.nodes[1].Start(soon(t)))
 	w.awaitBlocked("both claim to be the leader on timeline 1")
+}
+
+func TestIdentityIncludesThePort(t *testing.T) {
+	t.Parallel()
+	w := startCluster(t, fastOptions(), pgcluster.Options{Followers: 1})
+	leader, follower := w.Status().Nodes[0].Identity, w.Status().Nodes[1].Identity
+	if follower.Run = leader.Run; follower.isSameServer(leader) {
+		t.Errorf("%+v counts as %+v", follower, leader)
+	}
+	if stored := (Identity{Run: leader.Run}); !stored.isSameServer(leader) {
+		t.Errorf("an older release's record does not match %+v", leader)
+	}
 }

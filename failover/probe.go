@@ -416,6 +416,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 			return err
 		}
 	}
+	n.Identity.Port = n.Port
 	n.System = uint64(system) // PostgreSQL returns the identifier as a signed bigint
 	n.Timeline = uint32(max(timeline, receiverTimeline))
 	n.streamed, n.Received, n.Replayed = lsn.LSN(streamed), lsn.LSN(received), lsn.LSN(replayed)

@@ -21,6 +21,9 @@ type Identity struct {
 	// Run is the server's start time in Unix microseconds. It identifies the server only until the
 	// next restart.
 	Run int64 `json:"run,omitempty"`
+	// Port is the server's port in that run, or 0 if an older release has recorded it. Servers that are
+	// started together on one host can have the same start time.
+	Port int `json:"port,omitempty"`
 }
 
 // markerSlotPrefix begins the name of every marker slot.
@@ -33,7 +36,9 @@ func (i Identity) isSameServer(o Identity) bool {
 	return i.hasSameStartTime(o) || i.Mark != "" && i.Mark == o.Mark
 }
 
-func (i Identity) hasSameStartTime(o Identity) bool { return i.Run != 0 && i.Run == o.Run }
+func (i Identity) hasSameStartTime(o Identity) bool {
+	return i.Run != 0 && i.Run == o.Run && (i.Port == o.Port || i.Port == 0 || o.Port == 0)
+}
 
 // Sender is one WAL sender of a leader: a row of pg_stat_replication.
 type Sender struct {

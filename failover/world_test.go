@@ -179,7 +179,7 @@ func (w *world) checkServers() {
 			}
 		}
 		next := Node{
-			Address: s.address, Host: s.address, Seen: w.now, Identity: Identity{s.mark, s.run}, System: 7, Follower: !s.leader, Timeline: s.timeline,
+			Address: s.address, Host: s.address, Seen: w.now, Identity: Identity{Mark: s.mark, Run: s.run}, System: 7, Follower: !s.leader, Timeline: s.timeline,
 			Received: s.received, Replayed: s.replayed,
 			Held: s.slow, Streaming: streams, Receiving: streams, Heard: w.now.Since(s.lastHeard),
 			Sender: s.upstream, Upstream: s.upstream, Quieted: s.detached, QuietedIn: s.detachedIn, Fenced: s.fenced,
