@@ -160,12 +160,11 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		advice = append(advice, c.Old+" has lost WAL; to keep it anyway, "+seeRestoreRecipe,
 			"otherwise stop it and its agent before you start any follower, because its WAL can replace theirs")
 	} else if old := in.nodeAt(c.Old); old == nil || !old.Dead {
-		start := fmt.Sprintf("start %s, which then remains the leader", c.Old)
-		// With its agent's standby.signal, the server would follow a rival's timeline from the archive.
-		if old != nil && !old.isReachable() && (old.Agent && old.AgentProblem != "" || old.Guarded && len(c.Rivals) > 0) {
-			start += `, but only as "Start the leader yourself" in docs/agent.md describes`
+		caveat := in.qualifyLeaderStart()
+		if old != nil && !old.isReachable() && old.Agent && old.AgentProblem != "" { // it may have refused the start
+			caveat = ownStartCaveat
 		}
-		advice = append(advice, start)
+		advice = append(advice, fmt.Sprintf("start %s, which then remains the leader%s", c.Old, caveat))
 		if in.Maintenance && old != nil && old.Agent {
 			advice = append(advice, "run lsnproxy maintenance off, so that its agent starts it")
 		}

@@ -135,16 +135,17 @@ func (in *Input) adviseOnPostponement(s Step) string {
 		return limitRemedy
 	}
 	if rival := in.findRivalWithCommits(); rival != nil {
-		return fmt.Sprintf("someone has promoted %s, which may have commits that no other server has; to make it the leader, %s; otherwise run lsnproxy server dead %[1]s, and %[3]s",
+		return fmt.Sprintf("someone has promoted %s, which may have commits that no other server has; to make it the leader, %s; otherwise %s",
 			rival.Address, seePromotionRecipe, in.adviseOnEndingPostponement(s))
 	}
 	return in.adviseOnEndingPostponement(s)
 }
 
 func (in *Input) adviseOnEndingPostponement(s Step) string {
+	remains := s.Node + ", which then remains the leader" + in.qualifyLeaderStart()
 	if in.nodeAt(s.Node).ForeignWAL {
-		return "start " + s.Node + ", which then remains the leader; or repair the archive and stop that server's agent"
+		return "start " + remains + "; or repair the archive and stop that server's agent"
 	}
-	return fmt.Sprintf("bring back %s, which then remains the leader; or bring back another server as a follower, or start its agent; "+
-		"or, if it is permanently lost, run lsnproxy server dead %[1]s, and rejoin the other servers to the new leader", s.Node)
+	return fmt.Sprintf("bring back %s; or bring back another server as a follower, or start its agent; "+
+		"or, if it is permanently lost, run lsnproxy server dead %s, and rejoin the other servers to the new leader", remains, s.Node)
 }

@@ -114,6 +114,17 @@ func (in *Input) findBlockingRival() *Node {
 	return cmp.Or(in.findPromotedRival(), in.findRivalWithCommits())
 }
 
+const ownStartCaveat = `, but if it has an agent, only as "Start the leader yourself" in docs/agent.md describes`
+
+// qualifyLeaderStart returns what to append to the advice to start the recorded or former leader. With its agent's
+// standby.signal, that server would follow a rival's timeline from the archive.
+func (in *Input) qualifyLeaderStart() string {
+	if c := in.Decree.Change; c != nil && len(c.Rivals) > 0 || in.findBlockingRival() != nil {
+		return ownStartCaveat
+	}
+	return ""
+}
+
 // adviseOnBlockingRival returns the commands that end a leader change which the rival blocks.
 func (in *Input) adviseOnBlockingRival(rival *Node) string {
 	keep := "to make it the leader and lose what it lacks, run lsnproxy server adopt " + rival.Address + " --accept-data-loss"
@@ -132,6 +143,9 @@ func (in *Input) adviseOnBlockingRival(rival *Node) string {
 		return n.Address != rival.Address && isOnTimelineOf(&n, rival) && n.Timeline > in.Decree.Timeline
 	}) {
 		without += ", but the followers that have reached its timeline cannot be promoted"
+	}
+	if old, c := in.findLatestLeader(), in.Decree.Change; old != nil && !old.isReachable() && !old.Dead && c != nil && c.Phase == Fence && c.Restored == "" {
+		without = fmt.Sprintf("to keep the commits of %s and lose those of %s, start %[1]s%[3]s; %[4]s", old.Address, rival.Address, ownStartCaveat, without)
 	}
 	return without + "; " + keep
 }

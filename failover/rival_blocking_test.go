@@ -240,3 +240,38 @@ func TestFormerLeaderIsMeasuredWhileARivalBlocks(t *testing.T) {
 		}
 	}
 }
+
+// With its agent's standby.signal, the leader would begin its recovery on the rival's timeline.
+func TestEveryAdviceToStartTheLeaderBesideARivalNamesTheRecipe(t *testing.T) {
+	for _, promoted := range []bool{true, false} {
+		in := newAgentInput()
+		in.Sync, in.Nodes[0].Failed = true, "connection refused"
+		if rival := &in.Nodes[2]; promoted {
+			rival.Follower, rival.Timeline = false, in.Decree.Timeline+1
+		}
+		advice := []string{in.adviseOnBlockedStep(Step{Phase: Postponed, Node: "n1:5432", Blocked: true})}
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.Sync = Sync{Seen: true, At: 1, Names: "n3", Standbys: []Standby{{Name: "n3"}}}
+		advice = append(advice, in.adviseOnBlockedStep(Step{Phase: Choose, Blocked: true}), in.explainSyncCommitRisk(&in.Nodes[1]))
+		for _, text := range advice {
+			if text == "" || strings.Contains(text, "Start the leader yourself") != promoted {
+				t.Errorf("promoted %v: %q", promoted, text)
+			}
+		}
+		if strings.Contains(advice[0], "server dead n3:5432") {
+			t.Errorf("the declaration would begin the failover: %q", advice[0])
+		}
+	}
+}
+
+func TestFormerLeaderThatRecoveredBesideARivalIsNotPreferred(t *testing.T) {
+	for want, rivals := range map[string][]string{"n1:5432": nil, "n2:5432": {"n3:5432"}} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.Rivals, in.Nodes = rivals, in.Nodes[:2]
+		in.Nodes[0].Follower, in.Nodes[0].Received, in.Nodes[0].Replayed = true, in.Nodes[1].Received, in.Nodes[1].Replayed
+		if best := in.rankCandidates()[0].Address; best != want {
+			t.Errorf("with the rivals %v: %s, want %s", rivals, best, want)
+		}
+	}
+}

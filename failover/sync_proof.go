@@ -73,7 +73,7 @@ func (in *Input) explainSyncCommitRisk(best *Node) string {
 	}
 	why := fmt.Sprintf("%s; a commit that was acknowledged may be only with %s: start what is down", basis, strings.Join(missing, " and "))
 	if c.Restored == "" {
-		why += ", or " + c.Old
+		why += ", or " + c.Old + in.qualifyLeaderStart()
 	}
 	return why
 }
