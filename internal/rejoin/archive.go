@@ -118,7 +118,7 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 			}
 		}
 	}
-	command, err := j.readSetting(ctx, "archive_command")
+	command, err := j.readCommand(ctx, "archive_command")
 	if err != nil {
 		return err
 	}
@@ -247,7 +247,7 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	}
 	usesLibrary := false
 	if mode == "always" {
-		command, err := h.readSetting(ctx, "archive_command")
+		command, err := h.readCommand(ctx, "archive_command")
 		if err != nil {
 			return err
 		}

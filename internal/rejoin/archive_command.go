@@ -112,9 +112,19 @@ func (h *localServer) readFromArchive(ctx context.Context, name, temporary strin
 	return os.ReadFile(temporary)
 }
 
+// readCommand returns the command in the named setting. The server runs no archive_command if archive_library is set.
+func (h *localServer) readCommand(ctx context.Context, setting string) (string, error) {
+	if setting == "archive_command" && h.major >= 15 {
+		if library, err := h.readSetting(ctx, "archive_library"); library != "" || err != nil {
+			return "", err
+		}
+	}
+	return h.readSetting(ctx, setting)
+}
+
 // runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.
 func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name string) error {
-	command, err := h.readSetting(ctx, setting)
+	command, err := h.readCommand(ctx, setting)
 	if err != nil {
 		return err
 	}
@@ -122,7 +132,12 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 		return fmt.Errorf("a rewind began while %s was read", setting)
 	}
 	if command == "" || command == "(disabled)" {
-		return fmt.Errorf("%s is not set", setting)
+		return fmt.Errorf("the server uses no %s", setting)
+	}
+	if setting == "archive_command" {
+		if err := h.checkSeesArchive(command); err != nil {
+			return err
+		}
 	}
 	if path, err = filepath.Rel(h.data, path); err != nil { // commands may put a directory before %p
 		return err

@@ -84,7 +84,11 @@ func TestReceivedWALIsKeptAfterAChangeOfArchiveMode(t *testing.T) {
 				t.Errorf("kept %v, want %v", kept, want)
 			}
 			if running == "always" {
-				query(t, next, "ALTER SYSTEM SET archive_command = ''") // as with an archive_library
+				if mustValue(r.locateServer(soon(t))).major < 15 {
+					query(t, next, "ALTER SYSTEM SET archive_command = ''")
+				} else { // the archive_command that is left over does not count
+					query(t, next, "ALTER SYSTEM SET archive_library = basic_archive")
+				}
 				must(t, next.Stop(pgcluster.Fast))
 				must(t, r.KeepReceivedWAL(soon(t), archived, 2, map[string]bool{}, func(uint32) bool { return true }))
 				if ready := listReadyFiles(next.DataDir() + "/pg_wal"); !slices.Contains(ready, want[0]) {

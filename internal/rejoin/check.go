@@ -50,7 +50,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	} else if err := h.checkDestinations(nil, true); err != nil {
 		return err
 	}
-	return cmp.Or(h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx), h.checkRecoveryEndCommand(ctx))
+	return cmp.Or(h.checkSeesLinkedDirs(), h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx), h.checkRecoveryEndCommand(ctx))
 }
 
 // CheckRestart fails if the server could not be started again, because the program postgres is missing, has
@@ -64,11 +64,11 @@ func (r *Rejoin) CheckRestart(ctx context.Context) error {
 }
 
 func (h *localServer) checkArchiveCommand(ctx context.Context) error {
-	command, err := h.readSetting(ctx, "archive_command")
+	command, err := h.readCommand(ctx, "archive_command")
 	if strings.Contains(command, "standby.signal") {
 		return errors.New("archive_command must not depend on standby.signal, which the agent keeps on the leader too")
 	}
-	return err
+	return cmp.Or(err, h.checkSeesArchive(command))
 }
 
 var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>&]|$)`)

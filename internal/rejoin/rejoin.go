@@ -48,7 +48,7 @@ type Rejoin struct {
 
 	// MayDiscard, if not nil, is asked about each commit that the leader lacks. Unless it allows all of
 	// them, the rejoin ends with ErrRefused before it changes any data. Such a rejoin also refuses a
-	// follower with a recovery target.
+	// follower with a recovery target, and a server whose tablespace or WAL directory is empty.
 	MayDiscard func(DivergedCommit) bool
 
 	// MayGoOn, if not nil, is asked before a base backup replaces the data directory, and before Follow
@@ -264,6 +264,11 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	}
 	if err := h.checkWorkDirIsOurs(); err != nil {
 		return nil, err
+	}
+	if r.MayDiscard != nil && !h.interruptedRewind { // an operator may be replacing lost files
+		if err := h.checkSeesLinkedDirs(); err != nil {
+			return nil, err
+		}
 	}
 	if err := h.mkdir(h.workDir()); err != nil {
 		return nil, fmt.Errorf("could not create a work directory next to the data directory: %w", err)

@@ -1,0 +1,51 @@
+package rejoin
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+func TestEmptyTablespaceIsLeftToAnOperator(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	r.MayDiscard = func(DivergedCommit) bool { return true }
+	s.chown(os.Mkdir(s.path("../space"), 0o700), "../space")
+	must(t, os.Symlink(s.path("../space"), s.path("pg_tblspc/99999")))
+	for _, err := range []error{r.CheckHost(soon(t)), r.Run(soon(t))} {
+		if err == nil || !strings.Contains(err.Error(), "mount that volume") {
+			t.Errorf("without the volume: %v", err)
+		}
+	}
+	r.MayDiscard = nil
+	must(t, r.Run(soon(t)))
+}
+
+func TestArchiveThatOnlyTheServerSees(t *testing.T) {
+	const first, second = "000000010000000000000001", "000000010000000000000002"
+	for name, c := range map[string]struct {
+		command      string
+		theirs, ours []string
+		hidden       bool
+	}{
+		"no volume":             {"test ! -e DIR/%f && cp %p DIR/%f", []string{first, second}, nil, true},
+		"compressed and quoted": {"gzip <%p >'DIR/%f.gz'", []string{first + ".gz", second + ".gz"}, nil, true},
+		"shared":                {"cp %p DIR/%f", []string{first, second}, []string{first, second}, false},
+		"temporary files":       {"gzip <%p >DIR/%f.gz && upload DIR/%f.gz", []string{first, first + ".gz", "other"}, nil, false},
+		"on another host":       {"scp %p backup:DIR/%f", []string{first, second}, nil, false},
+	} {
+		dir, root := t.TempDir(), t.TempDir()
+		for parent, names := range map[string][]string{dir: c.ours, root + dir: c.theirs} {
+			must(t, os.MkdirAll(parent, 0o700))
+			for _, name := range names {
+				must(t, os.WriteFile(filepath.Join(parent, name), nil, 0o600))
+			}
+		}
+		if err := checkArchiveDirs(strings.ReplaceAll(c.command, "DIR", dir), root); (err != nil) != c.hidden {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
