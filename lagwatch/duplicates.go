@@ -6,7 +6,7 @@ import (
 
 // Several nodes may refer to one server: a host name and a virtual address, or a Kubernetes service
 // and its pod. Names, settings and files (which may be copied) cannot identify a server, so its
-// start time in microseconds is used. The proxy uses each server through only one node, called the
+// start time in microseconds and its port are used. The proxy uses each server through only one node, called the
 // canonical node; the server's other nodes have the state Duplicate. If the canonical node fails or
 // leads to another server, a duplicate replaces it without a change of leader or epoch.
 
@@ -40,14 +40,14 @@ func (b *viewBuilder) deduplicateNodes(v *topology.View) {
 // samples correct a wrong assumption.
 func (b *viewBuilder) handleServerRestart(was *nodeRecord, s *sample) {
 	for i := range b.nodes {
-		if r := &b.nodes[i]; was.checked && r != was && r.run == s.run && r.system == s.system {
+		if r := &b.nodes[i]; was.checked && r != was && r.isFromSameServer(s) {
 			was.canonicalID = noCanonicalID
 			return
 		}
 	}
 	for i := range b.nodes {
 		if r := &b.nodes[i]; r != was && r.isSameServer(was) && r.leader == s.leader && r.begun < s.connOpenedAt {
-			r.run = s.run
+			r.run, r.port = s.run, s.port
 		}
 	}
 }
@@ -57,8 +57,10 @@ func (b *viewBuilder) handleServerRestart(was *nodeRecord, s *sample) {
 const noCanonicalID = -1
 
 // isSameServer reports whether both nodes refer to the same running server.
-func (r *nodeRecord) isSameServer(o *nodeRecord) bool {
-	return r.run != 0 && r.run == o.run && r.system == o.system
+func (r *nodeRecord) isSameServer(o *nodeRecord) bool { return r.isFromSameServer(&o.sample) }
+
+func (s *sample) isFromSameServer(o *sample) bool {
+	return s.run != 0 && s.run == o.run && s.port == o.port && s.system == o.system
 }
 
 // rankDuplicateNode scores a node for the choice among several nodes that refer to one server; the

@@ -3,6 +3,7 @@ package lagwatch
 import (
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -39,4 +40,17 @@ func TestServerWithTwoAddresses(t *testing.T) {
 		return v.Leader >= 0 && v.Leader < 2 && v.Servers() == 2 && v.Nodes[0].Sampled > before && v.Nodes[1].Sampled > before
 	})
 	w.expectLogLines(0, "more than one node")
+}
+
+func TestServersWithOneStartTimeDifferInTheirPorts(t *testing.T) {
+	for port, servers := range map[int]int{5432: 2, 5433: 3} {
+		c := newFakeCluster(t, 3, lagLimits{})
+		at := lsn.Position{Timeline: 1, LSN: 1000}
+		c.sampleLeader(0, at.Timeline, at.LSN)
+		c.applySample(1, sample{run: 7, port: 5432, position: at})
+		c.applySample(2, sample{run: 7, port: port, position: at})
+		if got := c.board.View().Servers(); got != servers {
+			t.Errorf("with the ports 5432 and %d: %d servers, want %d", port, got, servers)
+		}
+	}
 }

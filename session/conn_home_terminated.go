@@ -50,7 +50,7 @@ func isFormerLeader(v *topology.View, node int) bool {
 	if v.Leader == topology.NoLeader {
 		return n.State == topology.Superseded || n.Role == topology.RoleFollower
 	}
-	return node != v.Leader && n.Run != v.Nodes[v.Leader].Run // two nodes may refer to one server
+	return node != v.Leader && !n.IsSameServer(&v.Nodes[v.Leader])
 }
 
 // startBackendTerminationCheck starts a background check of why the server closed the session's home

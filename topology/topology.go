@@ -301,8 +301,11 @@ func (v *View) TimelineOf(node int) uint32 {
 
 // isLeader reports whether node is the leader, or refers to the same server as the leader.
 func (v *View) isLeader(node int) bool {
-	return node == v.Leader || v.Leader != NoLeader && v.Nodes[node].Run != 0 && v.Nodes[node].Run == v.Nodes[v.Leader].Run
+	return node == v.Leader || v.Leader != NoLeader && v.Nodes[node].IsSameServer(&v.Nodes[v.Leader])
 }
+
+// IsSameServer reports whether both nodes were last seen to refer to one running server.
+func (n *Node) IsSameServer(o *Node) bool { return n.Run != 0 && n.Run == o.Run && n.Port == o.Port }
 
 // Rejects reports whether the node with this address is in state Rejecting. Such a server may be
 // waiting for its connections to close in order to shut down.
