@@ -265,10 +265,9 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if err := h.checkWorkDirIsOurs(); err != nil {
 		return nil, err
 	}
-	if r.MayDiscard != nil && !h.interruptedRewind { // an operator may be replacing lost files
-		if err := h.checkSeesLinkedDirs(); err != nil {
-			return nil, err
-		}
+	missingFiles := h.checkSeesLinkedDirs()
+	if missingFiles != nil && r.MayDiscard != nil && !h.interruptedRewind { // only an operator knows whether they are lost
+		return nil, missingFiles
 	}
 	if err := h.mkdir(h.workDir()); err != nil {
 		return nil, fmt.Errorf("could not create a work directory next to the data directory: %w", err)
@@ -306,6 +305,9 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if err != nil {
 		j.close()
 		return nil, fmt.Errorf("cannot follow the leader: %w", err)
+	}
+	if missingFiles != nil { // replay would create the tables again, with empty pages
+		j.copyReason = errors.New("a tablespace or the WAL directory is empty")
 	}
 	if h.interruptedRewind {
 		j.copyReason, j.inconsistent = errors.New("an earlier rewind was interrupted"), true

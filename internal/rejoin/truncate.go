@@ -2,7 +2,10 @@ package rejoin
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -10,7 +13,7 @@ import (
 // truncateAtBranch makes the WAL of a server that has replayed nothing beyond the branch point end there.
 func (j *job) truncateAtBranch(d divergence) error {
 	mayRestoreIt := j.hasArchive && j.mayHaveArchivedBranchSegment(d)
-	if err := errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d)); err != nil || !mayRestoreIt {
+	if err := errors.Join(j.markBranchSegment(d), j.removeDivergedSummaries(d), j.removeDivergedWAL(d)); err != nil || !mayRestoreIt {
 		return err
 	}
 	return j.startNextTimeline(d)
@@ -41,6 +44,25 @@ func (j *job) removeDivergedWAL(d divergence) error {
 		}
 	}
 	return j.sync(j.path("pg_wal"))
+}
+
+// summaryName matches the name of a WAL summary, and captures the LSN at which that ends.
+var summaryName = regexp.MustCompile(`^[0-9A-F]{24}([0-9A-F]{16})\.summary$`)
+
+// removeDivergedSummaries removes the summaries of the WAL that removeDivergedWAL removes. A truncation in one
+// would hide earlier changes from incremental backups. The server summarizes the shared part again.
+func (j *job) removeDivergedSummaries(d divergence) error {
+	dir := j.path("pg_wal/summaries")
+	files, err := os.ReadDir(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil // before PostgreSQL 17
+	}
+	for _, f := range files {
+		if m := summaryName.FindStringSubmatch(f.Name()); m != nil && m[1] > fmt.Sprintf("%016X", uint64(d.branch)) {
+			err = errors.Join(err, os.Remove(filepath.Join(dir, f.Name())))
+		}
+	}
+	return errors.Join(err, j.sync(dir))
 }
 
 // zeroFileFrom overwrites a WAL segment with zeros from the given offset to its end.

@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+
+	"golang.org/x/sys/unix"
 )
 
 // This process may lack one of the server's volumes, for example in its own container. The mount point is
@@ -14,7 +16,7 @@ import (
 func (h *localServer) checkSeesLinkedDirs() error {
 	for _, dir := range h.listSymlinkedDirs(h.data) {
 		if !h.holdsServerData(dir) {
-			return fmt.Errorf("the server's files in %s are missing: mount that volume, also in the agent's container; if they are lost, run lsnproxy rejoin", dir)
+			return fmt.Errorf("the server's files in %s are missing: mount that volume, also in the agent's container; if they are lost, run lsnproxy clone --replace", dir)
 		}
 	}
 	return nil
@@ -37,7 +39,7 @@ func (h *localServer) checkSeesArchive(command string) error {
 // checkArchiveDirs compares the command's directories with the same paths below the server's root directory.
 func checkArchiveDirs(command, serverRoot string) error {
 	for _, m := range segmentDir.FindAllStringSubmatch(command, -1) {
-		if isArchiveHidden(m[1], serverRoot+m[1]) {
+		if isArchiveHidden(m[1], serverRoot) {
 			return fmt.Errorf("archive_command writes to %s, where only the server sees the archive: mount that volume in the agent's container too", m[1])
 		}
 	}
@@ -50,21 +52,32 @@ const maxArchiveSample = 100
 var segmentPrefix = regexp.MustCompile(`^[0-9A-F]{24}`)
 
 // isArchiveHidden needs two segments as proof, because a directory for temporary files has one and need not be shared.
-func isArchiveHidden(ours, theirs string) bool {
-	dir, err := os.Open(theirs)
-	if err != nil {
-		return false
-	}
-	names, _ := dir.Readdirnames(maxArchiveSample) // without names, nothing is proved
-	_ = dir.Close()                                // it was only read
+func isArchiveHidden(dir, serverRoot string) bool {
 	hidden := map[string]bool{}
-	for _, name := range names {
+	for _, name := range sampleDirInRoot(dir, serverRoot) {
 		if segment := segmentPrefix.FindString(name); segment != "" {
-			if _, err := os.Lstat(filepath.Join(ours, name)); err == nil {
+			if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
 				return false
 			}
 			hidden[segment] = true
 		}
 	}
 	return len(hidden) >= 2
+}
+
+// sampleDirInRoot returns some entries of a directory, or none if it cannot be read. Absolute links lead to root.
+func sampleDirInRoot(path, root string) []string {
+	base, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	defer unix.Close(base)
+	fd, err := unix.Openat2(base, path, &unix.OpenHow{Flags: unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	if err != nil {
+		return nil
+	}
+	dir := os.NewFile(uintptr(fd), path)
+	defer dir.Close()
+	names, _ := dir.Readdirnames(maxArchiveSample) // io.EOF if it is empty
+	return names
 }

@@ -11,10 +11,15 @@ import (
 
 func TestEmptyTablespaceIsLeftToAnOperator(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
+	theirs, ours := filepath.Join(s.leader.DataDir(), "../space"), s.path("../space")
+	for _, dir := range []string{theirs, ours} {
+		s.chown(os.Mkdir(dir, 0o700), mustValue(filepath.Rel(s.node.DataDir(), dir)))
+	}
+	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
+	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000)")
+	must(t, os.Symlink(ours, s.path("pg_tblspc/"+query(t, s.leader, "SELECT oid FROM pg_tablespace WHERE spcname = 'space'"))))
 	r := s.newRejoin()
 	r.MayDiscard = func(DivergedCommit) bool { return true }
-	s.chown(os.Mkdir(s.path("../space"), 0o700), "../space")
-	must(t, os.Symlink(s.path("../space"), s.path("pg_tblspc/99999")))
 	for _, err := range []error{r.CheckHost(soon(t)), r.Run(soon(t))} {
 		if err == nil || !strings.Contains(err.Error(), "mount that volume") {
 			t.Errorf("without the volume: %v", err)
@@ -22,6 +27,9 @@ func TestEmptyTablespaceIsLeftToAnOperator(t *testing.T) {
 	}
 	r.MayDiscard = nil
 	must(t, r.Run(soon(t)))
+	if _, err := os.Stat(s.path(query(t, s.leader, "SELECT pg_relation_filepath('spacious')"))); err != nil {
+		t.Errorf("the operator's rejoin has not copied the table: %v", err)
+	}
 }
 
 func TestArchiveThatOnlyTheServerSees(t *testing.T) {
@@ -33,11 +41,13 @@ func TestArchiveThatOnlyTheServerSees(t *testing.T) {
 	}{
 		"no volume":             {"test ! -e DIR/%f && cp %p DIR/%f", []string{first, second}, nil, true},
 		"compressed and quoted": {"gzip <%p >'DIR/%f.gz'", []string{first + ".gz", second + ".gz"}, nil, true},
+		"behind a link":         {"cp %p /link/%f", []string{first, second}, nil, true},
 		"shared":                {"cp %p DIR/%f", []string{first, second}, []string{first, second}, false},
 		"temporary files":       {"gzip <%p >DIR/%f.gz && upload DIR/%f.gz", []string{first, first + ".gz", "other"}, nil, false},
 		"on another host":       {"scp %p backup:DIR/%f", []string{first, second}, nil, false},
 	} {
 		dir, root := t.TempDir(), t.TempDir()
+		must(t, os.Symlink(dir, root+"/link"))
 		for parent, names := range map[string][]string{dir: c.ours, root + dir: c.theirs} {
 			must(t, os.MkdirAll(parent, 0o700))
 			for _, name := range names {
