@@ -20,7 +20,7 @@ type health uint8
 
 const (
 	healthy    health = iota
-	doubtful          // it restarted recently or beside a rival, its replay is stalled, or it refused ALTER SYSTEM
+	doubtful          // it restarted recently, its replay is stalled, or it refused ALTER SYSTEM
 	crashing          // it restarted more than once, or cannot catch up
 	lacksWAL          // it is the former leader, and behind a follower: it crashed inside a record, or was restored
 	wouldCrash        // a promotion would crash it
@@ -55,8 +55,6 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 		return crashing, "has crashed or restarted repeatedly"
 	case restartedWithin(0, singleRestartTimeouts) && n.Address != in.Decree.Change.Old: // the former leader had to restart to become a follower
 		return doubtful, "has crashed or restarted recently"
-	case n.Address == in.Decree.Change.Old && len(in.Decree.Change.Rivals) > 0: // its promotion would then copy the wrong segment
-		return doubtful, "may have begun its recovery with the timeline history of a promoted server"
 	case n.Refused[StopReceiver] != "":
 		return doubtful, "refused ALTER SYSTEM"
 	case n.isReplayStalled(in.Timeout):

@@ -114,7 +114,17 @@ func (in *Input) findBlockingRival() *Node {
 	return cmp.Or(in.findPromotedRival(), in.findRivalWithCommits())
 }
 
-const ownStartCaveat = `, but if it has an agent, only as "Start the leader yourself" in docs/agent.md describes`
+// mayHaveRivalsHistory reports whether n is the former leader, and may have begun its recovery as a follower with a rival's
+// timeline as the target. Its promotion would then write a wrong history, and can crash it.
+func (in *Input) mayHaveRivalsHistory(n *Node) bool {
+	c := in.Decree.Change
+	return n.Address == c.Old && n.archives && len(c.Rivals) > 0 && in.hasUsableWAL(n)
+}
+
+const (
+	asOwnStartRecipe = `as "Start the leader yourself" in docs/agent.md describes`
+	ownStartCaveat   = ", but if it has an agent, only " + asOwnStartRecipe
+)
 
 // qualifyLeaderStart returns what to append to the advice to start the recorded or former leader. With its agent's
 // standby.signal, that server would follow a rival's timeline from the archive.
@@ -144,8 +154,21 @@ func (in *Input) adviseOnBlockingRival(rival *Node) string {
 	}) {
 		without += ", but the followers that have reached its timeline cannot be promoted"
 	}
-	if old, c := in.findLatestLeader(), in.Decree.Change; old != nil && !old.isReachable() && !old.Dead && c != nil && c.Phase == Fence && c.Restored == "" {
-		without = fmt.Sprintf("to keep the commits of %s and lose those of %s, start %[1]s%[3]s; %[4]s", old.Address, rival.Address, ownStartCaveat, without)
+	return in.adviseOnKeepingOldLeader(rival) + without + "; " + keep
+}
+
+// adviseOnKeepingOldLeader returns the first of the remedies for a blocking rival, or "" if the former leader cannot return.
+func (in *Input) adviseOnKeepingOldLeader(rival *Node) string {
+	old, c := in.findLatestLeader(), in.Decree.Change
+	if old == nil || old.Dead || c == nil || c.Phase != Fence || c.Restored != "" {
+		return ""
 	}
-	return without + "; " + keep
+	purpose := fmt.Sprintf("to keep the commits of %s and lose those of %s, ", old.Address, rival.Address)
+	switch {
+	case !old.isReachable():
+		return purpose + "start " + old.Address + ownStartCaveat + "; "
+	case in.mayHaveRivalsHistory(old):
+		return purpose + "restart " + old.Address + " " + asOwnStartRecipe + "; "
+	}
+	return ""
 }

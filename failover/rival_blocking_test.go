@@ -264,14 +264,27 @@ func TestEveryAdviceToStartTheLeaderBesideARivalNamesTheRecipe(t *testing.T) {
 	}
 }
 
-func TestFormerLeaderThatRecoveredBesideARivalIsNotPreferred(t *testing.T) {
-	for want, rivals := range map[string][]string{"n1:5432": nil, "n2:5432": {"n3:5432"}} {
+func TestFormerLeaderThatMayHaveARivalsHistoryIsNotPromoted(t *testing.T) {
+	for name, c := range map[string]struct {
+		rivals             []string
+		archives, promoted bool
+	}{
+		"a rival and an archive": {[]string{"n3:5432"}, true, false},
+		"control: no archive":    {[]string{"n3:5432"}, false, true},
+		"control: no rival":      {nil, true, true},
+	} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
-		in.Decree.Change.Rivals, in.Nodes = rivals, in.Nodes[:2]
-		in.Nodes[0].Follower, in.Nodes[0].Received, in.Nodes[0].Replayed = true, in.Nodes[1].Received, in.Nodes[1].Replayed
-		if best := in.rankCandidates()[0].Address; best != want {
-			t.Errorf("with the rivals %v: %s, want %s", rivals, best, want)
+		in.Decree.Change.Rivals, in.Nodes = c.rivals, in.Nodes[:1]
+		in.Nodes[0].Follower, in.Nodes[0].archives = true, c.archives
+		s := in.selectPromotionTarget()
+		if (s.Do == Decide) != c.promoted {
+			t.Errorf("%s: %+v", name, s)
+		}
+		for _, advice := range []string{in.adviseOnBlockedStep(s), in.adviseOnKeepingOldLeader(&Node{Address: "n3:5432"})} {
+			if strings.Contains(advice, "Start the leader yourself") == c.promoted {
+				t.Errorf("%s: %q", name, advice)
+			}
 		}
 	}
 }
