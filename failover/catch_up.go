@@ -57,9 +57,9 @@ func (in *Input) planCatchUpAndChoice(candidates []*Node, source *Node, lostByte
 	best := candidates[0]
 	s := in.newBlockedStep("%s has the most WAL but %s, and %s has not received the missing %d bytes from it: %s",
 		source.Address, in.explainUnsuitableSource(source), best.Address, bytesBehind(source.Received, best.Received),
-		cmp.Or(best.Refused[CatchUp], "check the logs of both servers"))
+		cmp.Or(in.explainNoCatchUp(best), "check the logs of both servers"))
 	for _, n := range candidates {
-		if n.Received < source.Received && n.CatchUpFrom != source.Address && n.Refused[CatchUp] == "" {
+		if n.Received < source.Received && n.CatchUpFrom != source.Address && in.explainNoCatchUp(n) == "" {
 			s.Do, s.Node, s.To = CatchUp, n.Address, source.Address
 			break
 		}
@@ -75,9 +75,20 @@ func (in *Input) explainUnsuitableSource(source *Node) string {
 	return why
 }
 
-// planCatchUp returns the next Step that makes n stream from the source. It returns false if n has
-// refused, is not streaming after Timeout, or has not finished after Drain.
+// explainNoCatchUp returns why n cannot or must not stream from the source, or "".
+func (in *Input) explainNoCatchUp(n *Node) string {
+	if in.canReadRivalsHistory(n) {
+		return "it " + rivalsHistoryProblem
+	}
+	return n.Refused[CatchUp]
+}
+
+// planCatchUp returns the next Step that makes n stream from the source. It returns false if n may
+// not, is not streaming after Timeout, or has not finished after Drain.
 func (in *Input) planCatchUp(n, source *Node) (Step, bool) {
+	if in.explainNoCatchUp(n) != "" {
+		return Step{}, false
+	}
 	why := fmt.Sprintf("%s must first receive %d bytes of WAL from %s", n.Address, bytesBehind(source.Received, n.Received), source.Address)
 	began, ok := in.Decree.Change.CatchUps[n.Address]
 	if !ok {
@@ -92,7 +103,7 @@ func (in *Input) planCatchUp(n, source *Node) (Step, bool) {
 	elapsed := (time.Duration(in.Wall-began) * time.Millisecond).Abs()
 	streaming := n.Streaming && n.CatchUpFrom == source.Address
 	switch {
-	case n.Refused[CatchUp] != "", elapsed >= in.Drain, elapsed >= in.Timeout && !streaming:
+	case elapsed >= in.Drain, elapsed >= in.Timeout && !streaming:
 		return Step{}, false
 	case n.CatchUpFrom != source.Address:
 		return Step{Do: CatchUp, Phase: CatchingUp, Node: n.Address, To: source.Address, Why: why}, true

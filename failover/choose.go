@@ -216,7 +216,7 @@ func (in *Input) endsBeforeTimeline(n *Node) bool {
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not be unchecked or have refused
 // promotion, and must not be excluded by its priority, a recovery target or the Patroni tag nofailover.
 func (in *Input) isPromotable(n *Node) bool {
-	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && !in.isUnchecked(n) && !in.mayHaveRivalsHistory(n) &&
+	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && !in.isUnchecked(n) && !in.mayOldLeaderTargetRival(n) &&
 		n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
 }
 
@@ -259,8 +259,8 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return fmt.Sprintf("on another timeline %d than the leader's", n.Timeline)
 	case in.wasAheadOfLeader(n):
 		return "had WAL that the leader lacked"
-	case in.mayHaveRivalsHistory(n):
-		return "may have read the timeline history of a promoted server from the WAL archive"
+	case in.mayOldLeaderTargetRival(n):
+		return rivalsHistoryProblem
 	}
 	return fmt.Sprintf("on timeline %d", n.Timeline)
 }

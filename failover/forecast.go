@@ -159,7 +159,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	if c.Restored != "" {
 		advice = append(advice, c.Old+" has lost WAL; to keep it anyway, "+seeRestoreRecipe,
 			"otherwise stop it and its agent before you start any follower, because its WAL can replace theirs")
-	} else if old := in.nodeAt(c.Old); old != nil && !old.Dead && in.mayHaveRivalsHistory(old) {
+	} else if old := in.nodeAt(c.Old); old != nil && !old.Dead && in.mayOldLeaderTargetRival(old) {
 		advice = append(advice, "to keep "+c.Old+" as the leader, restart it "+asOwnStartRecipe)
 	} else if old == nil || !old.Dead {
 		caveat := in.qualifyLeaderStart()
@@ -341,7 +341,7 @@ func (in *Input) findWarnings() (all []Concern) {
 		case n.isReachable() && in.inCluster(n) && n.Follower && n.Timeline > in.Decree.Timeline:
 			all = append(all, Concern{
 				n.Address, fmt.Sprintf("follows timeline %d, but the leader is on timeline %d", n.Timeline, in.Decree.Timeline),
-				fmt.Sprintf("remove all files %08X* from the WAL archive, not only the history file; then: %s", n.Timeline, in.adviseOnRejoin(n, leader.Address)),
+				fmt.Sprintf("remove all files %08X* from the WAL archive, not only the history file, and restart the other followers; then: %s", n.Timeline, in.adviseOnRejoin(n, leader.Address)),
 			})
 		case in.awaitsAgentsCheck(n):
 			all = append(all, Concern{n.Address, uncheckedProblem, adviseOnUncheckedServer(n)})

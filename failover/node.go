@@ -64,6 +64,7 @@ type Node struct {
 	Archived       string        // the last file that the node has archived; "" if unknown
 	archiveFailure string        // the file that it has failed to archive since; "" if there is none
 	archives       bool          // archive_mode is not off
+	restores       bool          // restore_command is set
 	LogicalSlots   []LogicalSlot // the valid, permanent logical replication slots
 	usableSlots    []string      // see usableSlotsQuery
 

@@ -379,7 +379,7 @@ var (
   WHERE ` + standbyCondition + `), '[]')::text,
  COALESCE((SELECT last_archived_wal FROM pg_stat_archiver), ''),
  COALESCE((SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > GREATEST(last_archived_time, pg_postmaster_start_time())), ''),
- current_setting('archive_mode') <> 'off', (` + LogicalSlotsQuery + `), ARRAY(` + usableSlotsQuery + `)
+ current_setting('archive_mode') <> 'off', current_setting('restore_command') <> '', (` + LogicalSlotsQuery + `), ARRAY(` + usableSlotsQuery + `)
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system(), pg_control_checkpoint()`
 )
 
@@ -400,7 +400,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	}
 	var senders, slots string
 	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &n.checkpointTimeline, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders,
-		&n.Archived, &n.archiveFailure, &n.archives, &slots, &n.usableSlots)
+		&n.Archived, &n.archiveFailure, &n.archives, &n.restores, &slots, &n.usableSlots)
 	if err != nil {
 		return err
 	}

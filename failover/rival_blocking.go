@@ -114,11 +114,18 @@ func (in *Input) findBlockingRival() *Node {
 	return cmp.Or(in.findPromotedRival(), in.findRivalWithCommits())
 }
 
-// mayHaveRivalsHistory reports whether n is the former leader, and may have begun its recovery as a follower with a rival's
-// timeline as the target. Its promotion would then write a wrong history, and can crash it.
-func (in *Input) mayHaveRivalsHistory(n *Node) bool {
-	c := in.Decree.Change
-	return n.Address == c.Old && n.archives && len(c.Rivals) > 0 && in.hasUsableWAL(n)
+// A follower that reads a rival's history from the archive before its replay has passed the branch point makes that
+// timeline its recovery target. If it is promoted beyond that point, it writes a wrong history, and can crash.
+
+const rivalsHistoryProblem = "may have read the timeline history of a promoted server from the WAL archive"
+
+func (in *Input) canReadRivalsHistory(n *Node) bool {
+	return n.restores && len(in.Decree.Change.Rivals) > 0
+}
+
+// mayOldLeaderTargetRival reports whether n is the former leader, and may have begun its recovery with that target.
+func (in *Input) mayOldLeaderTargetRival(n *Node) bool {
+	return n.Address == in.Decree.Change.Old && in.canReadRivalsHistory(n) && in.hasUsableWAL(n)
 }
 
 const (
@@ -167,7 +174,7 @@ func (in *Input) adviseOnKeepingOldLeader(rival *Node) string {
 	switch {
 	case !old.isReachable():
 		return purpose + "start " + old.Address + ownStartCaveat + "; "
-	case in.mayHaveRivalsHistory(old):
+	case in.mayOldLeaderTargetRival(old):
 		return purpose + "restart " + old.Address + " " + asOwnStartRecipe + "; "
 	}
 	return ""

@@ -267,7 +267,7 @@ func TestEveryAdviceToStartTheLeaderBesideARivalNamesTheRecipe(t *testing.T) {
 func TestFormerLeaderThatMayHaveARivalsHistoryIsNotPromoted(t *testing.T) {
 	for name, c := range map[string]struct {
 		rivals             []string
-		archives, promoted bool
+		restores, promoted bool
 	}{
 		"a rival and an archive": {[]string{"n3:5432"}, true, false},
 		"control: no archive":    {[]string{"n3:5432"}, false, true},
@@ -276,7 +276,7 @@ func TestFormerLeaderThatMayHaveARivalsHistoryIsNotPromoted(t *testing.T) {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
 		in.Decree.Change.Rivals, in.Nodes = c.rivals, in.Nodes[:1]
-		in.Nodes[0].Follower, in.Nodes[0].archives = true, c.archives
+		in.Nodes[0].Follower, in.Nodes[0].restores = true, c.restores
 		s := in.selectPromotionTarget()
 		if (s.Do == Decide) != c.promoted {
 			t.Errorf("%s: %+v", name, s)
@@ -284,6 +284,22 @@ func TestFormerLeaderThatMayHaveARivalsHistoryIsNotPromoted(t *testing.T) {
 		for _, advice := range []string{in.adviseOnBlockedStep(s), in.adviseOnKeepingOldLeader(&Node{Address: "n3:5432"})} {
 			if strings.Contains(advice, "Start the leader yourself") == c.promoted {
 				t.Errorf("%s: %q", name, advice)
+			}
+		}
+	}
+}
+
+func TestFollowerThatMayHaveARivalsHistoryDoesNotCatchUp(t *testing.T) {
+	for _, restores := range []bool{true, false} {
+		for _, priority := range []int{0, NeverPromote} {
+			in := newAgentInput()
+			in.setChange(Failover, Fence, "")
+			in.Decree.Change.Rivals, in.Nodes[0].Failed = []string{"n4:5432"}, "connection refused"
+			in.Nodes[1].Priority, in.Nodes[1].restores, in.Nodes[1].Received = 9, restores, 1000
+			in.Nodes[2].Priority, in.Nodes[2].Received = priority, 2000
+			s := in.selectPromotionTarget()
+			if (s.Phase == CatchingUp || s.Do == CatchUp) == restores || s.Blocked != (restores && priority == NeverPromote) {
+				t.Errorf("restore_command %v, the source's priority %d: %+v", restores, priority, s)
 			}
 		}
 	}

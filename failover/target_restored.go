@@ -74,7 +74,7 @@ func (c *Change) adviseOnRestoredTarget(target *Node) string {
 		return "set recovery_min_apply_delay to 0 on " + target.Address + " and reload it; if it was restored from a backup, " + advice
 	}
 	if target.Timeline > c.Timeline { // the next target would restore that timeline, and lose the same WAL
-		return fmt.Sprintf("stop %s, remove the files %08X* from the WAL archive and from the other servers' pg_wal, and then run lsnproxy server dead %[1]s; "+
+		return fmt.Sprintf("stop %s, remove the files %08X* from the WAL archive and from the other servers' pg_wal, restart the followers, and then run lsnproxy server dead %[1]s; "+
 			"rebuild it before you revive it", target.Address, target.Timeline)
 	}
 	return advice
