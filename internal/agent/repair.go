@@ -242,7 +242,8 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			s.resumedAt = [2]time.Time{s.repairedAt, s.resumedAt[0]}
 		}
 	} else {
-		s.startFailed, s.cannotRejoin = err != nil, errors.As(err, new(rejoiner.NotBegunError)) && !errors.Is(err, rejoiner.ErrForeignWAL)
+		startWouldHarm := errors.Is(err, rejoiner.ErrForeignWAL) || errors.Is(err, rejoiner.ErrMissingVolume)
+		s.startFailed, s.cannotRejoin = err != nil, errors.As(err, new(rejoiner.NotBegunError)) && !startWouldHarm
 		s.lacksRoom = errors.Is(err, syscall.ENOSPC) && r.newRejoin("").HasUnarchivedWAL()
 	}
 	if err != nil && mayStillLead {

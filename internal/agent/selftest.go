@@ -88,6 +88,9 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 		limited, cancel := context.WithTimeout(ctx, s.timeout)
 		err = a.newRejoin(source.String()).CheckSource(limited)
 		cancel()
+		if errors.Is(err, rejoiner.ErrMissingVolume) {
+			return err
+		}
 		if isConfigurationError(err) {
 			return fmt.Errorf("agent.connection does not work on %s: %w", address, err)
 		}

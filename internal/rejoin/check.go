@@ -50,7 +50,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	} else if err := h.checkDestinations(nil, true); err != nil {
 		return err
 	}
-	return cmp.Or(h.checkSeesLinkedDirs(), h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx), h.checkRecoveryEndCommand(ctx))
+	return cmp.Or(h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx), h.checkRecoveryEndCommand(ctx))
 }
 
 // CheckRestart fails if the server could not be started again, because the program postgres is missing, has
@@ -184,7 +184,7 @@ func (r *Rejoin) checkProgram(ctx context.Context, program string, major int) er
 	return nil
 }
 
-// CheckSource returns why the role in Source could not rejoin a server to the server there, or nil.
+// CheckSource returns why the role in Source could not rejoin the local server to the server there, or nil.
 // That server may be a follower, since it can become the leader.
 func (r *Rejoin) CheckSource(ctx context.Context) error {
 	info, err := parseLeaderConninfo(r.Source)
@@ -201,6 +201,11 @@ func (r *Rejoin) CheckSource(ctx context.Context) error {
 	}
 	if err := s.checkWithLibpq(ctx); err != nil {
 		return cmp.Or(s.conn.Ping(ctx), err) // the server may have gone away
+	}
+	if h, err := r.findDataDir(); err == nil { // CheckHost reports that error
+		if err := s.checkLinkedDirsHaveData(ctx, h); err != nil {
+			return err
+		}
 	}
 	grant, err := pgops.FindMissingFlushGrant(ctx, s.conn) // an agent needs it for its proof
 	if grant != "" {

@@ -48,7 +48,7 @@ type Rejoin struct {
 
 	// MayDiscard, if not nil, is asked about each commit that the leader lacks. Unless it allows all of
 	// them, the rejoin ends with ErrRefused before it changes any data. Such a rejoin also refuses a
-	// follower with a recovery target, and a server whose tablespace or WAL directory is empty.
+	// follower with a recovery target, and returns ErrMissingVolume instead of replacing lost files.
 	MayDiscard func(DivergedCommit) bool
 
 	// MayGoOn, if not nil, is asked before a base backup replaces the data directory, and before Follow
@@ -265,10 +265,6 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if err := h.checkWorkDirIsOurs(); err != nil {
 		return nil, err
 	}
-	missingFiles := h.checkSeesLinkedDirs()
-	if missingFiles != nil && r.MayDiscard != nil && !h.interruptedRewind { // only an operator knows whether they are lost
-		return nil, missingFiles
-	}
 	if err := h.mkdir(h.workDir()); err != nil {
 		return nil, fmt.Errorf("could not create a work directory next to the data directory: %w", err)
 	}
@@ -280,6 +276,12 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if found := j.leader.history.current(); r.LeaderTimeline != 0 && found != r.LeaderTimeline {
 		j.close()
 		return nil, fmt.Errorf("cannot follow the leader: it is on timeline %d, but the proxies have recorded timeline %d", found, r.LeaderTimeline)
+	}
+	missingFiles := j.leader.checkLinkedDirsHaveData(ctx, h)
+	mayReplace := r.MayDiscard == nil || h.interruptedRewind // only an operator knows whether the files are lost
+	if missingFiles != nil && !(mayReplace && errors.Is(missingFiles, ErrMissingVolume)) {
+		j.close()
+		return nil, missingFiles
 	}
 	// With a new slot, a running follower would overwrite its last WAL segment before that is compared.
 	if j.reserveAfterStop = control.isFollower() && h.isRunning(); j.reserveAfterStop {

@@ -41,6 +41,11 @@ func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN
 		if hasLed && d.control.checkpointTimeline < timeline {
 			return errMaySkipOwnWAL
 		}
+		if d.control.checkpoint < branch { // otherwise it cannot follow, and may lack the WAL to summarize again
+			if err := j.removeDivergedSummaries(d); err != nil {
+				return err
+			}
+		}
 		if err := j.keepDivergedWAL(ctx, d); err != nil && ctx.Err() == nil { // a failover may be waiting for the server
 			r.Log.Warn("the server may discard commits that a leader change gave up", "error", err)
 		}

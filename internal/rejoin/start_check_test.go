@@ -2,6 +2,8 @@ package rejoin
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -38,7 +40,12 @@ func TestCheckStart(t *testing.T) {
 	}
 
 	r.MayDiscard = func(DivergedCommit) bool { return true }
+	summary := n.DataDir() + "/pg_wal/summaries/000000010000000000000028FFFFFFFF00000000.summary"
+	must(t, errors.Join(os.MkdirAll(filepath.Dir(summary), 0o700), os.WriteFile(summary, nil, 0o600)))
 	must(t, r.CheckStart(soon(t), 1, branch))
+	if _, err := os.Stat(summary); err == nil {
+		t.Error("a summary of the diverged WAL remains")
+	}
 	if got := keptDirs(n); len(got) != 1 || !strings.Contains(u.log.String(), "commits=1 ") {
 		t.Errorf("kept WAL: %q\n%s", got, &u.log)
 	}

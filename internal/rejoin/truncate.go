@@ -49,7 +49,7 @@ func (j *job) removeDivergedWAL(d divergence) error {
 // summaryName matches the name of a WAL summary, and captures the LSN at which that ends.
 var summaryName = regexp.MustCompile(`^[0-9A-F]{24}([0-9A-F]{16})\.summary$`)
 
-// removeDivergedSummaries removes the summaries of the WAL that removeDivergedWAL removes. A truncation in one
+// removeDivergedSummaries removes the summaries of WAL after the branch point. A truncation in one
 // would hide earlier changes from incremental backups. The server summarizes the shared part again.
 func (j *job) removeDivergedSummaries(d divergence) error {
 	dir := j.path("pg_wal/summaries")

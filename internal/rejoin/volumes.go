@@ -1,6 +1,8 @@
 package rejoin
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,15 +14,34 @@ import (
 // This process may lack one of the server's volumes, for example in its own container. The mount point is
 // then an ordinary directory, and what is written there never reaches the server or the archive.
 
-// checkSeesLinkedDirs fails if a tablespace or the WAL directory has none of the server's files.
-func (h *localServer) checkSeesLinkedDirs() error {
-	for _, dir := range h.listSymlinkedDirs(h.data) {
-		if !h.holdsServerData(dir) {
-			return fmt.Errorf("the server's files in %s are missing: mount that volume, also in the agent's container; if they are lost, run lsnproxy clone --replace", dir)
+// ErrMissingVolume means that a tablespace or the WAL directory has none of the server's files.
+var ErrMissingVolume = errors.New("mount that volume, also in the agent's container; if they are lost, run lsnproxy clone --replace")
+
+// checkLinkedDirsHaveData returns ErrMissingVolume if the local WAL directory is empty, or a tablespace in which the
+// other server has tables. One for temporary files may be on a disk that a reboot empties.
+func (s *leaderConn) checkLinkedDirsHaveData(ctx context.Context, h *localServer) error {
+	for _, link := range listLinks(h.data) {
+		dir, err := readLink(link)
+		if err != nil || h.holdsServerData(dir) {
+			continue
+		}
+		needed := true
+		if link != h.path("pg_wal") {
+			if err := s.conn.QueryRow(ctx, hasTablesQuery, filepath.Base(link), fmt.Sprintf("PG_%d_", h.major)).Scan(&needed); err != nil {
+				return err
+			}
+		}
+		if needed {
+			return fmt.Errorf("the server's files in %s are missing: %w", dir, ErrMissingVolume)
 		}
 	}
 	return nil
 }
+
+// hasTablesQuery takes a tablespace's OID and the prefix of the version's directory. The names of temporary tables begin with t.
+const hasTablesQuery = `SELECT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || $1::text, true, false) AS version,
+ pg_ls_dir(CASE WHEN starts_with(version, $2) THEN concat_ws('/', 'pg_tblspc', $1, version) END, true, false) AS db,
+ pg_ls_dir(CASE WHEN db ~ '^[0-9]+$' THEN concat_ws('/', 'pg_tblspc', $1, version, db) END, true, false) AS file WHERE file ~ '^[0-9]')`
 
 // segmentDir matches an absolute directory before a file name with %f, but not one in a URL or after a host name.
 var segmentDir = regexp.MustCompile(`(?:^|[\s'"=>])(/[^\s'"%;&|<>]*)/[^\s/]*%f`)

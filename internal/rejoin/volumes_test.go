@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,12 +17,14 @@ func TestEmptyTablespaceIsLeftToAnOperator(t *testing.T) {
 		s.chown(os.Mkdir(dir, 0o700), mustValue(filepath.Rel(s.node.DataDir(), dir)))
 	}
 	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
-	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000)")
 	must(t, os.Symlink(ours, s.path("pg_tblspc/"+query(t, s.leader, "SELECT oid FROM pg_tablespace WHERE spcname = 'space'"))))
 	r := s.newRejoin()
 	r.MayDiscard = func(DivergedCommit) bool { return true }
-	for _, err := range []error{r.CheckHost(soon(t)), r.Run(soon(t))} {
-		if err == nil || !strings.Contains(err.Error(), "mount that volume") {
+	query(t, s.leader, "CREATE TEMP TABLE brief TABLESPACE space AS SELECT 1")
+	must(t, r.CheckSource(soon(t))) // a reboot may empty a tablespace for temporary files
+	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000)")
+	for _, err := range []error{r.CheckSource(soon(t)), r.Run(soon(t))} {
+		if !errors.Is(err, ErrMissingVolume) {
 			t.Errorf("without the volume: %v", err)
 		}
 	}
