@@ -341,7 +341,7 @@ func (in *Input) findWarnings() (all []Concern) {
 		case n.isReachable() && in.inCluster(n) && n.Follower && n.Timeline > in.Decree.Timeline:
 			all = append(all, Concern{
 				n.Address, fmt.Sprintf("follows timeline %d, but the leader is on timeline %d", n.Timeline, in.Decree.Timeline),
-				fmt.Sprintf("remove all files %08X* from the WAL archive, not only the history file, and restart the other followers; then: %s", n.Timeline, in.adviseOnRejoin(n, leader.Address)),
+				adviseOnRemovingTimeline(n.Timeline) + "; then: " + in.adviseOnRejoin(n, leader.Address),
 			})
 		case in.awaitsAgentsCheck(n):
 			all = append(all, Concern{n.Address, uncheckedProblem, adviseOnUncheckedServer(n)})

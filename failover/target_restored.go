@@ -74,8 +74,13 @@ func (c *Change) adviseOnRestoredTarget(target *Node) string {
 		return "set recovery_min_apply_delay to 0 on " + target.Address + " and reload it; if it was restored from a backup, " + advice
 	}
 	if target.Timeline > c.Timeline { // the next target would restore that timeline, and lose the same WAL
-		return fmt.Sprintf("stop %s, remove the files %08X* from the WAL archive and from the other servers' pg_wal, restart the followers, and then run lsnproxy server dead %[1]s; "+
-			"rebuild it before you revive it", target.Address, target.Timeline)
+		return fmt.Sprintf("stop %s, %s, and then run lsnproxy server dead %[1]s; rebuild it before you revive it", target.Address, adviseOnRemovingTimeline(target.Timeline))
 	}
 	return advice
+}
+
+// adviseOnRemovingTimeline is for a server's abandoned timeline. Its segments would meet those of the next timeline with that
+// number, and a follower that has read its history keeps it as the recovery target until a restart.
+func adviseOnRemovingTimeline(timeline uint32) string {
+	return fmt.Sprintf("remove the files %08X* from the WAL archive and from the other servers' pg_wal, restart the other followers one at a time", timeline)
 }
