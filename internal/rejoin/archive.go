@@ -67,6 +67,10 @@ func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
 // KeepLedWAL is for a former leader whose successor has all its WAL. It keeps the files that wait for the
 // archiver for [Rejoin.ArchiveKeptWAL], or returns ErrNoRoom. With archive_mode always, it leaves them to the server.
 func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
+	wal := filepath.Join(r.Data, "pg_wal")
+	if files, _ := os.ReadDir(wal); len(files) == 0 { // the caller would take that for an empty backlog
+		return newMissingVolumeError(wal)
+	}
 	if !r.HasUnarchivedWAL() {
 		return nil
 	}

@@ -92,5 +92,8 @@ func (h *localServer) sampleArchive(ctx context.Context, name string, limit time
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && (exit.ExitCode() > maxRestoreExitCode || !exit.Exited()) {
 		return nil, fmt.Errorf("a follower shuts down when its restore_command is killed or exits with a code above %d: %w", maxRestoreExitCode, err)
 	}
+	if free, err := findFreeSpace(h.data); len(contents) == 0 && err == nil && free < minFreeSpace { // it fails as for a missing file
+		return nil, fmt.Errorf("restore_command cannot be tested while only %d MB are free in %s", free>>20, h.data)
+	}
 	return contents, nil
 }

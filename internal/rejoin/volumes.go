@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,8 +22,7 @@ var ErrMissingVolume = errors.New("mount that volume, also in the agent's contai
 // other server has tables. One for temporary files may be on a disk that a reboot empties.
 func (s *leaderConn) checkLinkedDirsHaveData(ctx context.Context, h *localServer) error {
 	for _, link := range listLinks(h.data) {
-		dir, err := readLink(link)
-		if err != nil || h.holdsServerData(dir) {
+		if h.holdsServerData(link) {
 			continue
 		}
 		needed := true
@@ -32,10 +32,15 @@ func (s *leaderConn) checkLinkedDirsHaveData(ctx context.Context, h *localServer
 			}
 		}
 		if needed {
-			return fmt.Errorf("the server's files in %s are missing: %w", dir, ErrMissingVolume)
+			return newMissingVolumeError(link)
 		}
 	}
 	return nil
+}
+
+func newMissingVolumeError(link string) error {
+	target, _ := readLink(link) // it may be a mount point instead
+	return fmt.Errorf("the server's files in %s are missing: %w", cmp.Or(target, link), ErrMissingVolume)
 }
 
 // hasTablesQuery takes a tablespace's OID and the prefix of the version's directory. The names of temporary tables begin with t.
@@ -43,18 +48,44 @@ const hasTablesQuery = `SELECT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || $1:
  pg_ls_dir(CASE WHEN starts_with(version, $2) THEN concat_ws('/', 'pg_tblspc', $1, version) END, true, false) AS db,
  pg_ls_dir(CASE WHEN db ~ '^[0-9]+$' THEN concat_ws('/', 'pg_tblspc', $1, version, db) END, true, false) AS file WHERE file ~ '^[0-9]')`
 
+// findOtherRoot returns the running server's root directory if it has another mount namespace, and otherwise "".
+func (h *localServer) findOtherRoot() string {
+	proc := fmt.Sprint("/proc/", h.postmasterPID())
+	theirs, err := os.Readlink(proc + "/ns/mnt")
+	if ours, _ := os.Readlink("/proc/self/ns/mnt"); err != nil || ours == theirs {
+		return ""
+	}
+	return proc + "/root"
+}
+
+// checkSharesDirs fails if a tablespace or the WAL directory is another directory for the server, given the
+// result of findOtherRoot. Its contents prove nothing, because they may be from before the volume was mounted.
+func (h *localServer) checkSharesDirs(serverRoot string) error {
+	for _, link := range listLinks(h.data) {
+		dir := openDirInRoot(link, serverRoot)
+		if dir == nil {
+			continue
+		}
+		theirs, err := dir.Stat()
+		_ = dir.Close() // it was not written
+		if ours, _ := os.Stat(link); err == nil && !os.SameFile(ours, theirs) {
+			target, _ := readLink(link) // it may be a mount point instead
+			return fmt.Errorf("the server has another directory at %s, so a rejoin would corrupt it: mount that volume in the agent's container too", cmp.Or(target, link))
+		}
+	}
+	return nil
+}
+
 // segmentDir matches an absolute directory before a file name with %f, but not one in a URL or after a host name.
 var segmentDir = regexp.MustCompile(`(?:^|[\s'"=>])(/[^\s'"%;&|<>]*)/[^\s/]*%f`)
 
 // checkSeesArchive fails if the command names a directory in which the running server has archived segments
 // that this process does not see.
 func (h *localServer) checkSeesArchive(command string) error {
-	proc := fmt.Sprint("/proc/", h.postmasterPID())
-	theirs, err := os.Readlink(proc + "/ns/mnt")
-	if ours, _ := os.Readlink("/proc/self/ns/mnt"); err != nil || ours == theirs {
-		return nil
+	if root := h.findOtherRoot(); root != "" {
+		return checkArchiveDirs(command, root)
 	}
-	return checkArchiveDirs(command, proc+"/root")
+	return nil
 }
 
 // checkArchiveDirs compares the command's directories with the same paths below the server's root directory.
@@ -74,8 +105,14 @@ var segmentPrefix = regexp.MustCompile(`^[0-9A-F]{24}`)
 
 // isArchiveHidden needs two segments as proof, because a directory for temporary files has one and need not be shared.
 func isArchiveHidden(dir, serverRoot string) bool {
+	theirs := openDirInRoot(dir, serverRoot)
+	if theirs == nil {
+		return false
+	}
+	defer theirs.Close()
+	names, _ := theirs.Readdirnames(maxArchiveSample) // io.EOF if it is empty
 	hidden := map[string]bool{}
-	for _, name := range sampleDirInRoot(dir, serverRoot) {
+	for _, name := range names {
 		if segment := segmentPrefix.FindString(name); segment != "" {
 			if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
 				return false
@@ -86,8 +123,8 @@ func isArchiveHidden(dir, serverRoot string) bool {
 	return len(hidden) >= 2
 }
 
-// sampleDirInRoot returns some entries of a directory, or none if it cannot be read. Absolute links lead to root.
-func sampleDirInRoot(path, root string) []string {
+// openDirInRoot returns nil if root is "", or the directory cannot be opened. Absolute links lead to root.
+func openDirInRoot(path, root string) *os.File {
 	base, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil
@@ -97,8 +134,5 @@ func sampleDirInRoot(path, root string) []string {
 	if err != nil {
 		return nil
 	}
-	dir := os.NewFile(uintptr(fd), path)
-	defer dir.Close()
-	names, _ := dir.Readdirnames(maxArchiveSample) // io.EOF if it is empty
-	return names
+	return os.NewFile(uintptr(fd), path)
 }

@@ -62,3 +62,17 @@ func TestArchiveThatOnlyTheServerSees(t *testing.T) {
 		}
 	}
 }
+
+func TestDirectoryThatDiffersForTheServer(t *testing.T) {
+	h, root := &localServer{Rejoin: &Rejoin{}, data: t.TempDir()}, t.TempDir()
+	must(t, errors.Join(os.Mkdir(h.path("pg_wal"), 0o700), os.MkdirAll(root+h.path("pg_wal"), 0o700)))
+	for serverRoot, differs := range map[string]bool{root: true, "/": false, "": false} {
+		if err := h.checkSharesDirs(serverRoot); (err != nil) != differs {
+			t.Errorf("with the root %q: %v", serverRoot, err)
+		}
+	}
+	h.Data = h.data
+	if err := h.KeepLedWAL(soon(t)); !errors.Is(err, ErrMissingVolume) {
+		t.Errorf("an empty pg_wal passes for an empty backlog: %v", err)
+	}
+}
