@@ -135,7 +135,7 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 		return fmt.Errorf("the server uses no %s", setting)
 	}
 	if setting == "archive_command" {
-		if err := h.checkSeesArchive(command); err != nil {
+		if err := h.checkSeesArchive(command, h.findServerRoot()); err != nil {
 			return err
 		}
 	}

@@ -21,8 +21,8 @@ import (
 // minFreeSpace is the room that a rejoin needs in any case, for the WAL that it keeps.
 const minFreeSpace = 64 << 20
 
-// CheckHost returns what would keep a rejoin from working on this host, or nil. It leaves the data
-// directory unchanged.
+// CheckHost returns what would keep a rejoin from working on this host, or nil. It leaves the server's
+// files unchanged.
 func (r *Rejoin) CheckHost(ctx context.Context) error {
 	h, err := r.locateServer(ctx)
 	if err != nil {
@@ -32,6 +32,10 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 		if err := r.checkProgram(ctx, program, h.major); err != nil {
 			return err
 		}
+	}
+	// No lack of space may hide these, because a later rejoin needs their findings.
+	if err := cmp.Or(h.checkSharesDirs(h.findServerRoot()), h.checkArchiveCommand(ctx)); err != nil {
+		return err
 	}
 	for _, dir := range []string{h.data, filepath.Dir(h.data), h.data + ".diverged", h.data + ".unarchived", h.workDir()} {
 		if err := syscall.Access(dir, unix.W_OK|unix.X_OK); errors.Is(err, os.ErrNotExist) {
@@ -50,7 +54,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	} else if err := h.checkDestinations(nil, true); err != nil {
 		return err
 	}
-	return cmp.Or(h.checkSharesDirs(h.findOtherRoot()), h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx), h.checkRecoveryEndCommand(ctx))
+	return cmp.Or(h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkRecoveryEndCommand(ctx))
 }
 
 // CheckRestart fails if the server could not be started again, because the program postgres is missing, has
@@ -68,7 +72,7 @@ func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 	if strings.Contains(command, "standby.signal") {
 		return errors.New("archive_command must not depend on standby.signal, which the agent keeps on the leader too")
 	}
-	return cmp.Or(err, h.checkSeesArchive(command))
+	return cmp.Or(err, h.checkSeesArchive(command, h.findServerRoot()))
 }
 
 var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>&]|$)`)

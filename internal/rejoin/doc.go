@@ -56,6 +56,8 @@
 //	links.go        tablespace and WAL directories, and whose data they hold
 //	other_servers.go  running servers that use the same directories
 //	mounts.go       volumes inside the data directory
+//	volumes.go      a tablespace or WAL directory that is empty
+//	unshared.go     directories that differ for the server and for this process
 //	space.go        disk space for a base backup
 //	files.go        local files and postgresql.auto.conf
 //	copy.go         copying a file so that it survives a power cut

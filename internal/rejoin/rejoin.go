@@ -143,6 +143,9 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 		if err != nil {
 			return err
 		}
+		if err := h.checkSharesDirs(h.findServerRoot()); err != nil { // the server would get this process's directories
+			return err
+		}
 		return h.startServer(ctx, options)
 	})
 }
@@ -245,6 +248,9 @@ func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) erro
 
 // newJob connects to the leader and runs every check that does not need the server to be stopped.
 func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Conninfo) (*job, error) {
+	if err := h.checkSharesDirs(h.findServerRoot()); err != nil {
+		return nil, err
+	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
 		return nil, err

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
@@ -35,44 +34,10 @@ func TestEmptyTablespaceIsLeftToAnOperator(t *testing.T) {
 	}
 }
 
-func TestArchiveThatOnlyTheServerSees(t *testing.T) {
-	const first, second = "000000010000000000000001", "000000010000000000000002"
-	for name, c := range map[string]struct {
-		command      string
-		theirs, ours []string
-		hidden       bool
-	}{
-		"no volume":             {"test ! -e DIR/%f && cp %p DIR/%f", []string{first, second}, nil, true},
-		"compressed and quoted": {"gzip <%p >'DIR/%f.gz'", []string{first + ".gz", second + ".gz"}, nil, true},
-		"behind a link":         {"cp %p /link/%f", []string{first, second}, nil, true},
-		"shared":                {"cp %p DIR/%f", []string{first, second}, []string{first, second}, false},
-		"temporary files":       {"gzip <%p >DIR/%f.gz && upload DIR/%f.gz", []string{first, first + ".gz", "other"}, nil, false},
-		"on another host":       {"scp %p backup:DIR/%f", []string{first, second}, nil, false},
-	} {
-		dir, root := t.TempDir(), t.TempDir()
-		must(t, os.Symlink(dir, root+"/link"))
-		for parent, names := range map[string][]string{dir: c.ours, root + dir: c.theirs} {
-			must(t, os.MkdirAll(parent, 0o700))
-			for _, name := range names {
-				must(t, os.WriteFile(filepath.Join(parent, name), nil, 0o600))
-			}
-		}
-		if err := checkArchiveDirs(strings.ReplaceAll(c.command, "DIR", dir), root); (err != nil) != c.hidden {
-			t.Errorf("%s: %v", name, err)
-		}
-	}
-}
-
-func TestDirectoryThatDiffersForTheServer(t *testing.T) {
-	h, root := &localServer{Rejoin: &Rejoin{}, data: t.TempDir()}, t.TempDir()
-	must(t, errors.Join(os.Mkdir(h.path("pg_wal"), 0o700), os.MkdirAll(root+h.path("pg_wal"), 0o700)))
-	for serverRoot, differs := range map[string]bool{root: true, "/": false, "": false} {
-		if err := h.checkSharesDirs(serverRoot); (err != nil) != differs {
-			t.Errorf("with the root %q: %v", serverRoot, err)
-		}
-	}
-	h.Data = h.data
-	if err := h.KeepLedWAL(soon(t)); !errors.Is(err, ErrMissingVolume) {
-		t.Errorf("an empty pg_wal passes for an empty backlog: %v", err)
+func TestEmptyWALDirectoryIsNoEmptyBacklog(t *testing.T) {
+	r := &Rejoin{Data: t.TempDir()}
+	must(t, os.Mkdir(r.Data+"/pg_wal", 0o700))
+	if err := r.KeepLedWAL(soon(t)); !errors.Is(err, ErrMissingVolume) {
+		t.Error(err)
 	}
 }
