@@ -23,6 +23,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -469,7 +470,7 @@ func TestRestartedServerKeepsItsEnvironment(t *testing.T) {
 	first := readServerState(n.DataDir()).pid
 	must(t, syscall.Kill(first, syscall.SIGQUIT))
 	eventually(t, "the server streams again", func() bool { return !identifyDirectory(n.DataDir()).isServerProcess(first) && s.succeeds(1, streaming) })
-	if env := readEnvironment(readServerState(n.DataDir()).pid); !slices.Contains(env, variable) {
+	if env := pgproc.ReadEnvironment(readServerState(n.DataDir()).pid); !slices.Contains(env, variable) {
 		t.Errorf("the server has %q", env)
 	}
 }

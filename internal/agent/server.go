@@ -151,12 +151,6 @@ func findAuxiliaryProcess(postmaster int, kind string) int {
 	return 0
 }
 
-// readEnvironment returns the environment variables with which a process was started, or nil.
-func readEnvironment(pid int) []string {
-	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ") // empty if the process has exited
-	return slices.DeleteFunc(strings.Split(string(text), "\x00"), func(v string) bool { return !strings.Contains(v, "=") })
-}
-
 // hasOrphanedBackends reports whether processes remain of the dead postmaster that wrote lock. It
 // reads the lock file again, because they might belong to a new postmaster.
 func hasOrphanedBackends(dir directory, lock []byte) bool {

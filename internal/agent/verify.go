@@ -126,7 +126,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
 	_, notInstalled := exec.LookPath("pgbackrest")
-	env := readEnvironment(readServerState(a.Data).pid)
+	env := pgproc.ReadEnvironment(readServerState(a.Data).pid)
 	a.update(func(s *state) bool {
 		if len(env) > 0 {
 			s.serverEnv = env

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -18,6 +19,12 @@ func ListChildren(pid int) (all []int) {
 		all = append(all, child)
 	}
 	return all
+}
+
+// ReadEnvironment returns the environment variables with which a process was started.
+func ReadEnvironment(pid int) []string {
+	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ") // empty if the process has exited
+	return slices.DeleteFunc(strings.Split(string(text), "\x00"), func(v string) bool { return !strings.Contains(v, "=") })
 }
 
 // ReadTitle returns the title of a process.

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -122,6 +123,17 @@ func (h *localServer) readCommand(ctx context.Context, setting string) (string, 
 	return h.readSetting(ctx, setting)
 }
 
+var plainPath = regexp.MustCompile(`(^|[\s'"=<])%p`)
+
+// checkCanArchiveWith fails if the command would not write to the server's archive when this process runs it.
+func (h *localServer) checkCanArchiveWith(command string) error {
+	// A prefix alone may be the data directory.
+	if plainPath.MatchString(command) && strings.Contains(command, "/%p") && !strings.Contains(command, "%f") {
+		return errors.New("archive_command must name the archived file with %f, because %p is another path for the WAL of a former leader")
+	}
+	return h.checkSeesArchive(command, h.findServerRoot())
+}
+
 // runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.
 func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name string) error {
 	command, err := h.readCommand(ctx, setting)
@@ -135,8 +147,11 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 		return fmt.Errorf("the server uses no %s", setting)
 	}
 	if setting == "archive_command" {
-		if err := h.checkSeesArchive(command, h.findServerRoot()); err != nil {
+		if err := h.checkCanArchiveWith(command); err != nil {
 			return err
+		}
+		if h.Env == nil {
+			command = "set -u; " + command
 		}
 	}
 	if path, err = filepath.Rel(h.data, path); err != nil { // commands may put a directory before %p

@@ -72,7 +72,7 @@ func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 	if strings.Contains(command, "standby.signal") {
 		return errors.New("archive_command must not depend on standby.signal, which the agent keeps on the leader too")
 	}
-	return cmp.Or(err, h.checkSeesArchive(command, h.findServerRoot()))
+	return cmp.Or(err, h.checkCanArchiveWith(command))
 }
 
 var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>&]|$)`)

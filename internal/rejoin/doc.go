@@ -27,6 +27,7 @@
 //	lock.go         one process at a time; recognizing a rejoin's own files
 //	server.go       finding the local server and its configuration
 //	program.go      running PostgreSQL's programs
+//	environment.go  the server's environment variables
 //	process.go      the server's process and its lock files
 //	leader.go       checks and slots on the leader
 //	conninfo.go     the connection strings for the leader

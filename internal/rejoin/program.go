@@ -3,6 +3,7 @@ package rejoin
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os/exec"
@@ -13,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 )
 
 // shellQuote quotes args as a command line for sh.
@@ -57,6 +59,9 @@ func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program st
 	if r.Progress != nil {
 		cmd.Stderr = io.MultiWriter(&stderr, progressWriter(r.Progress))
 	}
+	if program == "/bin/sh" { // PostgreSQL does not wait for a command's background job, which keeps the pipes open
+		cmd.WaitDelay = time.Second
+	}
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
@@ -70,7 +75,9 @@ func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program st
 	stop := context.AfterFunc(ctx, func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) })
 	defer stop()
 	err := cmd.Wait()
-	if err != nil && ctx.Err() != nil {
+	if errors.Is(err, exec.ErrWaitDelay) {
+		err = nil
+	} else if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
 	out := programOutput{stdout.String(), stdout.String() + stderr.String()}

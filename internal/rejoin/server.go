@@ -44,6 +44,7 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if err := h.removeStaleLockFiles(); err != nil {
 		return nil, err
 	}
+	h.inheritEnvironment()
 	if h.interruptedRewind, err = h.isInterrupted(); err != nil {
 		return nil, err
 	}

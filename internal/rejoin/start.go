@@ -85,6 +85,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	if err := h.killOrphans(ctx); err != nil {
 		return err
 	}
+	h.warnOfUnsetVariables(ctx)
 	if options == "" {
 		options = shellQuote(h.options)
 	}
