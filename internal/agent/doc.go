@@ -36,6 +36,7 @@
 //	exit.go     leaving the server safe when the agent exits
 //	resume.go   making a restarted or crashed leader the leader again
 //	guard.go    the start guard
+//	signal_watch.go  noticing an operator's own standby.signal
 //	server.go   reading the server's state; connections
 //	verify.go   proving that the data directory is the node's
 //	changes.go  noticing that another program works on it

@@ -41,6 +41,7 @@ type situation struct {
 
 	owesGuard       bool // the server was seen as a leader without its guard, and nobody has replaced its directory since
 	guardedInWindow bool // the stopped leader got its guard during a maintenance window, which may still be open, and has not been replaced
+	signal          signalWatch
 
 	busy          bool // an operator's lsnproxy command is working on the data directory
 	toldToStop    bool // someone, such as a fence hook, waits for the suspended server to shut down

@@ -22,6 +22,7 @@ func (s *situation) planGuard() (action, string) {
 func (s *situation) explainUnguarded() string {
 	guardIsNew := s.guardedInWindow && (s.server.pid == 0 || s.server.singleUser)
 	switch {
+	case s.signal.requested:
 	case s.mayLeadInWindow() && (s.server.writable || s.isDownWithoutGuard() || guardIsNew):
 		return "in a maintenance window the leader may restart as the leader"
 	case s.mayRestartAsLeader() && (s.isStoppingLeader() || s.isDownWithoutGuard()):
@@ -39,6 +40,14 @@ func (s *situation) isDownWithoutGuard() bool {
 
 func (s *situation) isStoppingLeader() bool {
 	return s.server.stopping && (s.server.writable || s.server.pid == s.leaderPID)
+}
+
+// findLeadingPID returns the postmaster of a leader that has finished its start and not yet its shutdown, or 0.
+func (s *situation) findLeadingPID() int {
+	if s.server.writable && s.server.ready || s.isStoppingLeader() {
+		return s.server.pid
+	}
+	return 0
 }
 
 func (s *situation) mayLeadInWindow() bool {

@@ -70,6 +70,9 @@ func (r *repairer) run(ctx context.Context) {
 			continue
 		}
 		err := r.carryOut(ctx, next, why)
+		if next != verify { // the agent's own change is no request
+			s.signal.modified = readSignalTime(r.Data)
+		}
 		r.observeServer()
 		if ctx.Err() == nil && !errors.Is(err, errServerChanged) && !errors.Is(err, rejoiner.ErrBusy) {
 			r.recordResult(next, err)
@@ -106,6 +109,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	r.updateSkippedWAL(ctx)
 	s.tampered = r.detectTampering()
 	s.trackGuard()
+	s.signal.update(s.findLeadingPID(), readSignalTime(r.Data))
 	r.setUntouchedPID(s.findUntouchedPID())
 	if s.server.ready && !s.isSuspended() {
 		s.startFailed, s.cannotRejoin, s.stoppedByUs = false, false, false

@@ -1,0 +1,51 @@
+package agent
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/failover"
+)
+
+func TestSignalWatch(t *testing.T) {
+	var w signalWatch
+	missing, first, second := time.Time{}, time.Unix(1, 0), time.Unix(2, 0)
+	for _, step := range []struct {
+		what      string
+		pid       int
+		modified  time.Time
+		requested bool
+	}{
+		{"the first look", 1, first, false},
+		{"no change", 1, first, false},
+		{"touched", 1, second, true},
+		{"later", 1, second, true},
+		{"deleted", 1, missing, false},
+		{"created", 1, first, true},
+		{"another postmaster", 2, second, false},
+		{"stopped", 0, second, false},
+		{"touched while stopped", 0, first, false},
+	} {
+		if w.update(step.pid, step.modified); w.requested != step.requested {
+			t.Errorf("%s: %+v", step.what, w)
+		}
+	}
+}
+
+// TestLeaderRestartsAsLeaderInMaintenanceWindow is the control.
+func TestOperatorsStandbySignalStays(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	a, data := s.startAgent(0, 0), s.nodes[0].DataDir()
+	s.awaitGuard(0)
+	polls := a.answered.Load()
+	eventually(t, "the agent has reported the guard", func() bool { return a.answered.Load() > polls+3 && s.runner.Status().Nodes[0].Agent })
+	must(t, s.election.Maintain(t.Context(), election.Maintenance{Until: time.Now().Add(time.Hour)}))
+	eventually(t, "the window removes the guard", func() bool {
+		return !readServerState(data).hasStandbySignal && s.runner.AwaitLeaderRestartable(t.Context()) == nil
+	})
+	must(t, os.WriteFile(filepath.Join(data, guardFile), nil, 0o666))
+	s.awaitGuard(0)
+}
