@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -125,13 +126,13 @@ func (h *localServer) readCommand(ctx context.Context, setting string) (string, 
 
 var plainPath = regexp.MustCompile(`(^|[\s'"=<])%p`)
 
-// checkCanArchiveWith fails if the command would not write to the server's archive when this process runs it.
-func (h *localServer) checkCanArchiveWith(command string) error {
+// checkCanArchiveWith fails if the command would not write to the server's archive when this process runs it with env.
+func (h *localServer) checkCanArchiveWith(command string, env []string) error {
 	// A prefix alone may be the data directory.
 	if plainPath.MatchString(command) && strings.Contains(command, "/%p") && !strings.Contains(command, "%f") {
 		return errors.New("archive_command must name the archived file with %f, because %p is another path for the WAL of a former leader")
 	}
-	return h.checkSeesArchive(command, h.findServerRoot())
+	return cmp.Or(h.checkSeesArchive(command, h.findServerRoot()), checkVariables("archive_command", command, env))
 }
 
 // runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.
@@ -147,11 +148,8 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 		return fmt.Errorf("the server uses no %s", setting)
 	}
 	if setting == "archive_command" {
-		if err := h.checkCanArchiveWith(command); err != nil {
+		if err := h.checkCanArchiveWith(command, h.Env); err != nil {
 			return err
-		}
-		if h.Env == nil {
-			command = "set -u; " + command
 		}
 	}
 	if path, err = filepath.Rel(h.data, path); err != nil { // commands may put a directory before %p

@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"regexp"
 	"slices"
@@ -10,45 +11,65 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
-// A service manager can give the server variables that an operator's shell lacks. An archive_command
-// may succeed without them, and write to another place.
+// A service manager can give the server variables that an operator's shell or the agent lacks. An
+// archive_command may succeed without them, and write to another place.
 
-// inheritEnvironment sets an unknown Env to the running server's variables. Those of this process take precedence.
+// inheritEnvironment sets a nil Env to the running server's variables, except for a password that this process replaces.
 func (h *localServer) inheritEnvironment() {
-	if theirs := pgproc.ReadEnvironment(h.postmasterPID()); h.Env == nil && len(theirs) > 0 {
-		h.Env = slices.DeleteFunc(theirs, func(variable string) bool {
+	if h.Env == nil {
+		h.Env = slices.DeleteFunc(pgproc.ReadEnvironment(h.postmasterPID()), func(variable string) bool {
 			name, _, _ := strings.Cut(variable, "=")
-			return isSet(name)
+			return strings.HasPrefix(name, "PGPASS") && os.Getenv(name) != ""
 		})
 	}
 }
 
-func isSet(name string) bool {
-	_, ok := os.LookupEnv(name)
-	return ok
-}
+var (
+	// variableUse also matches quoted text, so that the variables in single quotes are skipped.
+	variableUse = regexp.MustCompile(`\\.|'[^']*'|"(?:\\.|[^"\\])*"|\$\w+|\$\{\w+\}`)
+	plainUse    = regexp.MustCompile(`\\.|\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)\}`)
+	readsFile   = regexp.MustCompile(`(?:^|[;&|({])\s*(?:\.|source|eval)\s`)
+)
 
-var variableUse = regexp.MustCompile(`\$(?:([A-Z_][A-Z0-9_]*)|\{([A-Z_][A-Z0-9_]*)\})`)
+// alwaysSet holds the variables that the shell or pg_ctl sets.
+var alwaysSet = []string{"PGDATA", "PWD", "PPID", "IFS", "RANDOM", "HOSTNAME", "UID", "EUID", "BASHPID"}
 
-// findUnsetVariable returns a variable that the command seems to need and this process lacks, or "".
-func findUnsetVariable(command string) string {
-	for _, m := range variableUse.FindAllStringSubmatch(command, -1) {
-		if name := m[1] + m[2]; !isSet(name) && name != "PGDATA" && !strings.Contains(command, name+"=") { // pg_ctl sets PGDATA
-			return name
+// findUnsetVariable returns a variable that the shell command uses without a default, and that neither the
+// command, env nor this process sets. The result is "" if there is none, or the command may read it from a file.
+func findUnsetVariable(command string, env []string) string {
+	if readsFile.MatchString(command) {
+		return ""
+	}
+	env = slices.Concat(env, os.Environ())
+	for _, text := range variableUse.FindAllString(command, -1) {
+		for _, m := range plainUse.FindAllStringSubmatch(text, -1) {
+			name := m[1] + m[2]
+			if name == "" || text[0] == '\'' || slices.Contains(alwaysSet, name) {
+				continue
+			}
+			assigned := regexp.MustCompile(`\b` + name + `:?=|\b(?:for|read)\s[^;&|]*?\b` + name + `\s*(?:in\b|[;&|<\s])`)
+			if !assigned.MatchString(command) && !slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, name+"=") }) {
+				return name
+			}
 		}
 	}
 	return ""
 }
 
-// warnOfUnsetVariables only warns, because the command may read the variable from a file.
-func (h *localServer) warnOfUnsetVariables(ctx context.Context) {
-	if h.Env != nil {
-		return
+// checkVariables fails if the command in a setting uses a variable that neither env nor this process has.
+func checkVariables(setting, command string, env []string) error {
+	if name := findUnsetVariable(command, env); name != "" {
+		return fmt.Errorf("%s uses the variable %s: set it for lsnproxy too, or write ${%[2]s:-} if it is optional", setting, name)
 	}
+	return nil
+}
+
+// warnOfUnsetVariables only warns, because commits may wait for the server.
+func (h *localServer) warnOfUnsetVariables(ctx context.Context) {
 	for _, setting := range []string{"archive_command", "restore_command"} {
 		command, _ := h.readCommand(ctx, setting) // the start reports that
-		if name := findUnsetVariable(command); name != "" {
-			h.Log.Warn("the server starts without a variable that "+setting+" uses: if it needs that, restart it from its service", "variable", name)
+		if err := checkVariables(setting, command, h.Env); err != nil {
+			h.Log.Warn("the server starts without a variable; if it needs that, restart it from its service", "why", err)
 		}
 	}
 }

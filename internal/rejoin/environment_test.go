@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
@@ -11,13 +12,14 @@ import (
 func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	first := s.newRejoin()
-	first.Env = []string{"ONLY_THE_SERVER=1", "BOTH=server"}
+	first.Env = []string{"ONLY_THE_SERVER=1", "BOTH=server", "PGPASSWORD=old"}
 	must(t, first.Follow(soon(t), ""))
 	t.Setenv("BOTH", "shell")
+	t.Setenv("PGPASSWORD", "new")
 	second := s.newRejoin()
 	must(t, second.Follow(soon(t), ""))
 	env := pgproc.ReadEnvironment(mustValue(second.findDataDir()).postmasterPID())
-	if !slices.Contains(env, "ONLY_THE_SERVER=1") || slices.Contains(env, "BOTH=server") {
+	if !slices.Contains(env, "ONLY_THE_SERVER=1") || !slices.Contains(env, "BOTH=server") || slices.Contains(env, "PGPASSWORD=old") {
 		t.Errorf("the server runs with %q", env)
 	}
 }
@@ -30,7 +32,8 @@ func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 		runs    bool
 	}{
 		{"true $NOT_SET", nil, false},
-		{"true $NOT_SET", []string{"OTHER=1"}, true}, // the server lacks it too
+		{"true $NOT_SET | true", []string{"OTHER=1"}, false}, // the server may have been started without it
+		{"true $NOT_SET", []string{"NOT_SET="}, true},
 		{"true ${NOT_SET:-default}", nil, true},
 		{"true %p /archive/%p", nil, false},
 		{"true $PGDATA/%p", nil, true},
@@ -48,14 +51,29 @@ func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 
 func TestFindUnsetVariable(t *testing.T) {
 	for command, want := range map[string]string{
-		"cp %p /archive/$NOT_SET/%f":        "NOT_SET",
-		"$PATH $PGDATA ${NOT_SET}":          "NOT_SET",
-		"cp %p ${NOT_SET:-/archive}/%f":     "",
-		"NOT_SET=/archive; cp %p $NOT_SET/": "",
-		"cp %p /archive/%f.$$ $(hostname)":  "",
+		"cp %p /archive/$NOT_SET/%f":               "NOT_SET",
+		"$PATH $PGDATA ${NOT_SET}":                 "NOT_SET",
+		`echo "it's $lower" 'x'`:                   "lower",
+		`cp %p "$SET/$NOT_SET/%f"`:                 "NOT_SET",
+		`envdir e sh -c 'cp %p $DIR' \$X "\$Y" $1`: "",
+		"set -a && . /etc/env && cp %p $DIR":       "",
+		"for d in /a /b; do cp %p $d; done":        "",
+		"read -r DIR </etc/dir; cp %p $DIR":        "",
+		"cp %p ${NOT_SET:-/archive}/%f":            "",
+		"NOT_SET=/archive; cp %p $NOT_SET/":        "",
+		"cp %p /archive/%f.$$ $(hostname)":         "",
 	} {
-		if got := findUnsetVariable(command); got != want {
+		if got := findUnsetVariable(command, []string{"SET="}); got != want {
 			t.Errorf("%s: %q", command, got)
 		}
 	}
+}
+
+func FuzzFindUnsetVariable(f *testing.F) {
+	f.Add(`for d in "$A" '$B' ${C}; do cp %p $d; done`)
+	f.Fuzz(func(t *testing.T, command string) {
+		if name := findUnsetVariable(command, nil); !strings.Contains(command, name) || name != "" && findUnsetVariable(command, []string{name + "="}) == name {
+			t.Errorf("found %q", name)
+		}
+	})
 }

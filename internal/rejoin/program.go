@@ -50,6 +50,7 @@ func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program st
 		command = exec.Command
 	}
 	cmd := command(path, args...)
+	cmd.Args[0] = cmd.Path // pg_ctl would look for itself in the PATH of env
 	// A server must not send its own state to the caller's systemd unit.
 	cmd.Env = slices.DeleteFunc(append(cmd.Environ(), env...), func(variable string) bool {
 		return strings.HasPrefix(variable, "NOTIFY_SOCKET=") || strings.HasPrefix(variable, "WATCHDOG_")

@@ -73,7 +73,7 @@ type Rejoin struct {
 	Progress func(copied, total uint64)
 
 	// Env holds environment variables for the server and for its archive_command and restore_command.
-	// If it is nil, a rejoin sets it from the running server. While it is nil, archive_command may use no unset variable.
+	// If it is nil, a rejoin sets it from the running server.
 	Env []string
 
 	// LockWait is how long to wait for another lsnproxy process that works on the data directory.
