@@ -162,7 +162,7 @@ func (s *situation) wantsToResume() bool {
 	switch {
 	case !s.active || !s.verified || !s.hasGuard || s.guard.Rival || s.server.writable || s.server.stopping || s.order.OtherLeader != "" || s.order.ShutDown:
 		return false
-	case s.busy || s.server.singleUser || s.tampered || s.interrupted || s.server.isRestoring || s.resumeFailed:
+	case s.busy || s.server.singleUser || s.tampered || s.interrupted || s.server.isRestoring || s.resumeFailed || s.signal.requested:
 		return false
 	case s.guard.ShutDownPID == 0 && s.now.Sub(s.resumedAt[1]) < crashLoopTimeouts*s.timeout:
 		return false

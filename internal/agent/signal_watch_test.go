@@ -25,7 +25,8 @@ func TestSignalWatch(t *testing.T) {
 		{"later", 1, second, true},
 		{"deleted", 1, missing, false},
 		{"created", 1, first, true},
-		{"another postmaster", 2, second, false},
+		{"restarted as a follower", 0, first, true},
+		{"the leader again", 2, second, false},
 		{"stopped", 0, second, false},
 		{"touched while stopped", 0, first, false},
 	} {
@@ -48,4 +49,14 @@ func TestOperatorsStandbySignalStays(t *testing.T) {
 	})
 	must(t, os.WriteFile(filepath.Join(data, guardFile), nil, 0o666))
 	s.awaitGuard(0)
+}
+
+func TestLeaderThatShouldFollowDoesNotResume(t *testing.T) {
+	for _, requested := range []bool{false, true} {
+		s := situation{now: time.Now(), hasGuard: true, signal: signalWatch{requested: requested}}
+		s.active, s.verified, s.server.pid = true, true, 1
+		if s.wantsToResume() == requested {
+			t.Errorf("with requested = %v, it resumes: %[1]v", requested)
+		}
+	}
 }
