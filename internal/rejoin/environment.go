@@ -14,14 +14,17 @@ import (
 // A service manager can give the server variables that an operator's shell or the agent lacks. An
 // archive_command may succeed without them, and write to another place.
 
-// inheritEnvironment sets a nil Env to the running server's variables, except for a password that this process replaces.
+// inheritEnvironment sets a nil Env to the running server's variables.
 func (h *localServer) inheritEnvironment() {
 	if h.Env == nil {
-		h.Env = slices.DeleteFunc(pgproc.ReadEnvironment(h.postmasterPID()), func(variable string) bool {
-			name, _, _ := strings.Cut(variable, "=")
-			return strings.HasPrefix(name, "PGPASS") && os.Getenv(name) != ""
-		})
+		h.Env = pgproc.ReadEnvironment(h.postmasterPID())
 	}
+}
+
+// dropInheritedPassword is for a server whose primary_conninfo was tested with this process's variables. Another
+// PGPASSWORD would take precedence over its password file.
+func (h *localServer) dropInheritedPassword() {
+	h.Env = slices.DeleteFunc(slices.Clone(h.Env), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
 }
 
 var (

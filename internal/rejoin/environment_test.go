@@ -13,9 +13,9 @@ func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	first := s.newRejoin()
 	first.Env = []string{"ONLY_THE_SERVER=1", "BOTH=server", "PGPASSWORD=old"}
-	must(t, first.Follow(soon(t), ""))
+	must(t, first.Run(soon(t)))
+	must(t, first.Start(soon(t), ""))
 	t.Setenv("BOTH", "shell")
-	t.Setenv("PGPASSWORD", "new")
 	second := s.newRejoin()
 	must(t, second.Follow(soon(t), ""))
 	env := pgproc.ReadEnvironment(mustValue(second.findDataDir()).postmasterPID())

@@ -104,9 +104,13 @@ func (r *Rejoin) Follow(ctx context.Context, options string) error {
 }
 
 func (j *job) follow(ctx context.Context, options string) error {
+	if err := j.checkKeepsVolumes(ctx); err != nil {
+		return err
+	}
 	if err := j.run(ctx); err != nil {
 		return err
 	}
+	j.dropInheritedPassword()
 	err := j.startAndAwaitStreaming(ctx, options)
 	if !errors.Is(err, errWALRemoved) || j.copied {
 		return err
@@ -144,7 +148,7 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 		if err != nil {
 			return err
 		}
-		if err := h.checkSharesDirs(h.findServerRoot()); err != nil { // the server would get this process's directories
+		if err := h.checkKeepsVolumes(ctx); err != nil {
 			return err
 		}
 		return h.startServer(ctx, options)

@@ -102,6 +102,9 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		defer close(ended)
 		dropServicePriority()
 		_, err = h.runProgramWithEnv(ctx, h.Env, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
+		if err == nil && !h.isRunning() { // PostgreSQL 18's pg_ctl takes a follower's failed start for a recovery target's shutdown
+			err = errors.New("it has ended during its start")
+		}
 	}()
 	replayed := h.watchReplay()
 	return h.waitWhileProgressing(ctx, func() (bool, progress, error) {

@@ -1,6 +1,9 @@
 package rejoin
 
 import (
+	"os/exec"
+	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -41,5 +44,19 @@ func TestBaseBackupCountsAsUnstartedUntilItsRecoveryBegins(t *testing.T) {
 	}
 	if must(t, r.Start(soon(t), "-c hba_file="+s.path("pg_hba.conf"))); IsUnstartedBackup(r.Data) {
 		t.Error("the start does not count")
+	}
+}
+
+func TestStartFailsIfTheServerEndsAlthoughPgCtlSucceeds(t *testing.T) {
+	r := newTestServer(t, pgcluster.Options{}).newRejoin()
+	command := r.Command
+	r.Command = func(program string, args ...string) *exec.Cmd {
+		if filepath.Base(program) == "pg_ctl" {
+			return command("/bin/true")
+		}
+		return command(program, args...)
+	}
+	if err := r.Start(soon(t), ""); err == nil || !strings.Contains(err.Error(), "has ended during its start") {
+		t.Error(err)
 	}
 }

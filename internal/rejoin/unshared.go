@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -28,6 +29,13 @@ func (h *localServer) findServerRoot() string {
 		return "/"
 	}
 	return proc + "/root"
+}
+
+// checkKeepsVolumes fails if the server would lose a volume if this process started it.
+func (h *localServer) checkKeepsVolumes(ctx context.Context) error {
+	command, _ := h.readCommand(ctx, "archive_command") // the start reports that
+	root := h.findServerRoot()
+	return cmp.Or(h.checkSharesDirs(root), h.checkSeesArchive(command, root))
 }
 
 // checkSharesDirs fails if a tablespace or the WAL directory is another directory for the server, given the
@@ -114,10 +122,9 @@ func hasHiddenSegments(theirs *os.File, ours string) bool {
 	hidden := map[string]bool{}
 	for _, name := range names {
 		if segment := segmentPrefix.FindString(name); segment != "" {
-			if _, err := os.Lstat(filepath.Join(ours, name)); err == nil {
-				return false
+			if _, err := os.Lstat(filepath.Join(ours, name)); err != nil {
+				hidden[segment] = true
 			}
-			hidden[segment] = true
 		}
 	}
 	return len(hidden) >= 2

@@ -21,6 +21,7 @@ func TestArchiveThatOnlyTheServerSees(t *testing.T) {
 		"compressed and quoted": {"gzip <%p >'DIR/%f.gz'", []string{first + ".gz", second + ".gz"}, nil, true},
 		"behind a link":         {"cp %p /link/%f", []string{first, second}, nil, true},
 		"shared":                {"cp %p DIR/%f", []string{first, second}, []string{first, second}, false},
+		"an old copy":           {"cp %p DIR/%f", []string{first, second, "000000010000000000000003"}, []string{first}, true},
 		"temporary files":       {"gzip <%p >DIR/%f.gz && upload DIR/%f.gz", []string{first, first + ".gz", "other"}, nil, false},
 		"on another host":       {"scp %p backup:DIR/%f", []string{first, second}, nil, false},
 	} {
@@ -74,4 +75,21 @@ func TestServerWithAnotherDirectoryIsLeftAlone(t *testing.T) {
 	}
 	must(t, os.Remove(mustValue(filepath.Glob(h.path(OwnFilePrefix + "unshared-*")))[0]))
 	must(t, r.Run(soon(t)))
+}
+
+func TestServerIsNotStartedWithoutItsArchive(t *testing.T) {
+	s, root := newTestServer(t, pgcluster.Options{}), t.TempDir()
+	const command = "cp %p /archive/%f"
+	s.appendLines("postgresql.auto.conf", "archive_mode = on", "archive_command = '"+command+"'")
+	must(t, os.Mkdir(root+"/archive", 0o700))
+	for _, name := range []string{"000000010000000000000001", "000000010000000000000002"} {
+		must(t, os.WriteFile(root+"/archive/"+name, nil, 0o600))
+	}
+	r := s.newRejoin()
+	for _, err := range []error{mustValue(r.findDataDir()).checkSeesArchive(command, root), r.Start(soon(t), ""), r.Follow(soon(t), "")} {
+		if err == nil || !strings.Contains(err.Error(), "only the server sees the archive") {
+			t.Fatal(err)
+		}
+	}
+	must(t, r.Run(soon(t))) // the server's own container has the archive
 }
