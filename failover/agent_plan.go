@@ -138,7 +138,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
 		n.InRecovery, n.stuckOnLock, n.wouldResume = r.latest.InRecovery, r.latest.StuckOnLock, r.latest.Resume
-		n.untouched, n.noCheckpointOn = r.latest.Untouched, r.latest.NoCheckpointOn
+		n.untouched, n.demoted, n.noCheckpointOn = r.latest.Untouched, r.latest.Demoted, r.latest.NoCheckpointOn
 		n.CanShutDown, n.ShutDownLSN, n.agentHeardAt = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN, r.heardAt
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

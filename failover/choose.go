@@ -67,7 +67,7 @@ func (in *Input) planFailover() Step {
 	if len(missing) > 0 && !in.hasTimeoutPassedSinceFence() {
 		return Step{Phase: Measure, Why: "waiting for " + strings.Join(missing, ", ")}
 	}
-	if len(missing) > 0 && in.RequireAll {
+	if len(missing) > 0 && in.RequireAll && !in.wouldHaveRemainedLeader(in.nodeAt(c.Old)) {
 		return in.newBlockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
 	}
 	return in.selectPromotionTarget()
@@ -217,7 +217,7 @@ func (in *Input) endsBeforeTimeline(n *Node) bool {
 // promotion, and must not be excluded by its priority, a recovery target or the Patroni tag nofailover.
 func (in *Input) isPromotable(n *Node) bool {
 	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && !in.isUnchecked(n) && !in.mayOldLeaderTargetRival(n) &&
-		n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
+		!in.isExcludedByPriority(n) && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
 }
 
 // explainUnpromotableNodes lists the nodes, each with the reason that it cannot be promoted.

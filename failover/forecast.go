@@ -159,7 +159,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	if c.Restored != "" {
 		advice = append(advice, c.Old+" has lost WAL; to keep it anyway, "+seeRestoreRecipe,
 			"otherwise stop it and its agent before you start any follower, because its WAL can replace theirs")
-	} else if old := in.nodeAt(c.Old); old != nil && !old.Dead && in.mayOldLeaderTargetRival(old) {
+	} else if old := in.nodeAt(c.Old); old != nil && !old.Dead && (in.mayOldLeaderTargetRival(old) || in.wouldHaveRemainedLeader(old)) {
 		advice = append(advice, "to keep "+c.Old+" as the leader, restart it "+asOwnStartRecipe)
 	} else if old == nil || !old.Dead {
 		caveat := in.qualifyLeaderStart()

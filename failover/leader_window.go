@@ -26,7 +26,21 @@ func (in *Input) explainWindowHold(leader *Node) string {
 func (in *Input) hasRestartedAsFollower(leader *Node) bool {
 	usesAgents := in.hasLeaderHadAgent(leader) || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent || n.AgentProblem != "" })
 	required := in.findWALOfUnrestoredLeader(leader)
-	return usesAgents && in.isNowFollower(leader) && !leader.HasTarget && required != 0 && leader.Replayed >= required
+	return usesAgents && in.isNowFollower(leader) && !leader.demoted && !leader.HasTarget && required != 0 && leader.Replayed >= required
+}
+
+// wouldHaveRemainedLeader reports whether n, which may be nil, is the former leader, and would lead again but for its
+// agent's standby.signal. The settings that restrict the choice of a successor must not keep it from that.
+func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
+	c := in.Decree.Change
+	return n != nil && n.Address == c.Old && c.Restored == "" && len(c.Rivals) == 0 && !n.Dead && in.hasUsableWAL(n) &&
+		in.hasRestartedAsFollower(n) && n.Received >= in.oldLeaderEndLSN()
+}
+
+// isExcludedByPriority reports whether n has the priority never, unless it is such a leader, and has no successor.
+func (in *Input) isExcludedByPriority(n *Node) bool {
+	return n.Priority == NeverPromote && (!in.wouldHaveRemainedLeader(n) ||
+		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Priority != NeverPromote && in.isPromotable(&o) }))
 }
 
 // findWALOfUnrestoredLeader returns how much WAL the leader has replayed unless it was restored, or 0 if that is unknown.

@@ -37,6 +37,8 @@ type repairer struct {
 
 	dirs knownDirs
 
+	startedAt time.Time // when the agent last began a start as a follower whose outcome is unknown
+
 	stuckAt time.Time // when isStuckOnLock was last true for the current postmaster
 
 	checkedStart bool                 // checkStart has passed since the situation was last updated
@@ -115,6 +117,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		s.startFailed, s.cannotRejoin, s.stoppedByUs = false, false, false
 		s.resumeFailed = s.resumeFailed && !s.server.writable
 	}
+	r.trackStart()
 	if s.server.pid != was.pid {
 		s.lacksRoom, r.stuckAt = false, time.Time{}
 		delete(r.attempts, verify)
@@ -129,8 +132,12 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		resume = s.guard.Timeline
 	}
 	locked := s.active && !s.server.writable && !s.order.Following && r.wasRecentlyStuckOnLock()
-	if wasRival := s.guard.Rival; resume != s.resume || locked != s.stuckOnLock || wasRival != s.wasRival {
-		r.update(func(s *state) bool { s.resume, s.stuckOnLock, s.wasRival = resume, locked, wasRival; return true })
+	wasRival, demoted := s.guard.Rival, s.signal.requested || s.server.hasStandbySignal && !s.hasGuard
+	if resume != s.resume || locked != s.stuckOnLock || wasRival != s.wasRival || demoted != s.demoted {
+		r.update(func(s *state) bool {
+			s.resume, s.stuckOnLock, s.wasRival, s.demoted = resume, locked, wasRival, demoted
+			return true
+		})
 	}
 }
 
@@ -227,7 +234,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		return r.shutDownLeader(ctx, &s.state)
 	}
 	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
+	began := time.Now()
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
+	if r.startedAt = (time.Time{}); next == startServer && err == nil {
+		r.startedAt = began
+	}
 	s.repairedAt = time.Now()
 	if next == startServer && err == nil && s.untouchedPID != 0 {
 		r.setUntouchedPID(readServerState(r.Data).pid)

@@ -2,6 +2,9 @@ package agent
 
 import (
 	"context"
+	"os"
+	"path/filepath"
+	"time"
 
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -48,4 +51,23 @@ func (s *state) findMissedBranch() (branch lsn.LSN) {
 		}
 	}
 	return branch
+}
+
+// trackStart notices a server that has ended during its start, although agent.start_command has succeeded. It may need a rejoin.
+func (r *repairer) trackStart() {
+	switch s := &r.situation; {
+	case r.startedAt.IsZero():
+	case s.server.ready:
+		r.startedAt = time.Time{}
+	case s.server.pid == 0 && hasRunSince(r.Data, r.startedAt) && readServerState(r.Data).pid == 0:
+		r.startedAt, s.startFailed = time.Time{}, true
+		r.Log.Error("the server has ended during its start")
+		r.setProblem("the server has ended during its start: see its log")
+	}
+}
+
+// hasRunSince reports whether a postmaster has started since the given time. It writes that file after postmaster.pid.
+func hasRunSince(data string, at time.Time) bool {
+	info, err := os.Stat(filepath.Join(data, "postmaster.opts"))
+	return err == nil && info.ModTime().After(at)
 }

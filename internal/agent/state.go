@@ -52,6 +52,7 @@ type state struct {
 	unreadableAt time.Time // when a read of the lease on the server last failed, or had a role that gets none
 
 	resume       uint32 // see agentproto.Request.Resume
+	demoted      bool   // see agentproto.Request.Demoted
 	stuckOnLock  bool   // see agentproto.Request.StuckOnLock
 	wasRival     bool
 	untouchedPID int // the postmaster for which agentproto.Request.Untouched holds, or 0
@@ -210,7 +211,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	if s.server.writable {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
 	} else {
-		r.InRecovery = s.verified && s.server.ready
+		r.InRecovery, r.Demoted = s.verified && s.server.ready, s.verified && s.demoted
 		r.Untouched = r.InRecovery && s.server.pid == s.untouchedPID
 	}
 	if s.verified && s.server.system != 0 {

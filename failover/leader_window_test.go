@@ -1,0 +1,53 @@
+package failover
+
+import (
+	"strings"
+	"testing"
+)
+
+// newReturnedLeaderInput has a leader that its agent's standby.signal has made a follower, and a follower that is down.
+func newReturnedLeaderInput() *Input {
+	in := newAgentInput()
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		n.Follower, n.Streaming, n.Quieted, n.Upstream, n.Received, n.Replayed, n.Agent = true, false, true, "", 1000, 1000, true
+	}
+	in.Nodes[0].Wrote, in.Nodes[2].Failed = 1000, "connection refused"
+	return in
+}
+
+func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
+	never := func(in *Input) { in.Nodes[0].Priority, in.Nodes[1].Priority = NeverPromote, NeverPromote }
+	requireAll := func(in *Input) { in.RequireAll = true }
+	lacksWAL := func(in *Input) { in.Nodes[0].Wrote = 2000 }
+	for name, c := range map[string]struct {
+		changes []func(*Input)
+		target  string
+	}{
+		"require_all_followers":             {[]func(*Input){requireAll}, "n1:5432"},
+		"require_all_followers, lost WAL":   {[]func(*Input){requireAll, lacksWAL}, ""},
+		"require_all_followers, by request": {[]func(*Input){requireAll, func(in *Input) { in.Nodes[0].demoted = true }}, ""},
+		"never":                             {[]func(*Input){never}, "n1:5432"},
+		"never, lost WAL":                   {[]func(*Input){never, lacksWAL}, ""},
+		"never, with a successor":           {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
+	} {
+		in := newReturnedLeaderInput()
+		in.setChange(Failover, Fence, "")
+		for _, change := range c.changes {
+			change(in)
+		}
+		if s := in.planFailover(); s.Blocked != (c.target == "") || !s.Blocked && !strings.HasPrefix(s.Why, c.target+" has the highest") {
+			t.Errorf("%s: %+v", name, s)
+		}
+	}
+}
+
+func TestWindowHoldsALeaderThatAnOperatorHasDemoted(t *testing.T) {
+	for _, demoted := range []bool{false, true} {
+		in := newReturnedLeaderInput()
+		in.Maintenance, in.Nodes[0].demoted = true, demoted
+		if why := in.explainWindowHold(&in.Nodes[0]); (why != "") != demoted {
+			t.Errorf("demoted = %v: %q", demoted, why)
+		}
+	}
+}
