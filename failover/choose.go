@@ -198,8 +198,12 @@ func (in *Input) hasUsableWAL(n *Node) bool {
 // is from before its start, and it may have been restored since. One that cannot be detached may never
 // report the end of its WAL, so its replay must reach that LSN, except for a partial record.
 func (in *Input) hasReadItsWAL(n *Node) bool {
-	unreplayed := bytesBehind(n.Received, n.Replayed)
-	return !n.Unread || n.Refused[StopReceiver] != "" && (unreplayed == 0 || !isRecordEnd(n.Received) && unreplayed <= in.MaxLost)
+	return !n.Unread || n.Refused[StopReceiver] != "" && in.mayLackOnlyPartialRecord(n.Replayed, n.Received)
+}
+
+// mayLackOnlyPartialRecord reports whether WAL that ends at has may hold every complete record before flushed.
+func (in *Input) mayLackOnlyPartialRecord(has, flushed lsn.LSN) bool {
+	return has >= flushed || !isRecordEnd(flushed) && bytesBehind(flushed, has) <= in.MaxLost
 }
 
 // endsBeforeTimeline reports whether the follower's WAL ends before the former leader's timeline began. Its

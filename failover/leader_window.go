@@ -26,7 +26,14 @@ func (in *Input) explainWindowHold(leader *Node) string {
 func (in *Input) hasRestartedAsFollower(leader *Node) bool {
 	usesAgents := in.hasLeaderHadAgent(leader) || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent || n.AgentProblem != "" })
 	required := in.findWALOfUnrestoredLeader(leader)
-	return usesAgents && in.isNowFollower(leader) && !leader.demoted && !leader.HasTarget && required != 0 && leader.Replayed >= required
+	return usesAgents && in.isNowFollower(leader) && !leader.demoted && !leader.HasTarget && required != 0 && in.hasEveryRecord(leader.Replayed, required)
+}
+
+// hasEveryRecord reports whether the leader's WAL, which ends at has, lacks no known record before flushed. A crash
+// can leave a partial record, which is never replayed.
+func (in *Input) hasEveryRecord(has, flushed lsn.LSN) bool {
+	complete := max(in.highestAckedCommitLSN(in.Decree.Timeline), in.findHighestReplayLSN())
+	return has >= flushed || has >= complete && in.mayLackOnlyPartialRecord(has, flushed)
 }
 
 // wouldHaveRemainedLeader reports whether n, which may be nil, is the former leader, and would lead again but for its
@@ -34,7 +41,7 @@ func (in *Input) hasRestartedAsFollower(leader *Node) bool {
 func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
 	c := in.Decree.Change
 	return n != nil && n.Address == c.Old && c.Restored == "" && len(c.Rivals) == 0 && !n.Dead && in.hasUsableWAL(n) &&
-		in.hasRestartedAsFollower(n) && n.Received >= in.oldLeaderEndLSN()
+		in.hasRestartedAsFollower(n) && in.hasEveryRecord(n.Received, in.oldLeaderEndLSN())
 }
 
 // isExcludedByPriority reports whether n has the priority never, unless it is such a leader, and has no successor.
@@ -52,7 +59,11 @@ func (in *Input) findWALOfUnrestoredLeader(leader *Node) lsn.LSN {
 		return in.findRequiredWAL(leader)
 	}
 	// A snapshot of a running host includes its agent. Received WAL may end in a partial record, which is never replayed.
-	end := leader.Replayed
+	return max(leader.Replayed, in.findHighestReplayLSN())
+}
+
+// findHighestReplayLSN returns how far the reachable followers have replayed the recorded leader's timeline.
+func (in *Input) findHighestReplayLSN() (end lsn.LSN) {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.isReachable() && in.inCluster(n) && !n.Dead && n.Follower && n.Timeline == in.Decree.Timeline {
 			end = max(end, n.Replayed)

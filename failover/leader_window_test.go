@@ -3,6 +3,8 @@ package failover
 import (
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // newReturnedLeaderInput has a leader that its agent's standby.signal has made a follower, and a follower that is down.
@@ -20,16 +22,21 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	never := func(in *Input) { in.Nodes[0].Priority, in.Nodes[1].Priority = NeverPromote, NeverPromote }
 	requireAll := func(in *Input) { in.RequireAll = true }
 	lacksWAL := func(in *Input) { in.Nodes[0].Wrote = 2000 }
+	partial := func(in *Input) { in.Nodes[0].Wrote, in.MaxLost = 8192, 1<<20 }
+	replayed := func(in *Input) { in.Nodes[1].Received, in.Nodes[1].Replayed = 2000, 2000 }
 	for name, c := range map[string]struct {
 		changes []func(*Input)
 		target  string
 	}{
-		"require_all_followers":             {[]func(*Input){requireAll}, "n1:5432"},
-		"require_all_followers, lost WAL":   {[]func(*Input){requireAll, lacksWAL}, ""},
-		"require_all_followers, by request": {[]func(*Input){requireAll, func(in *Input) { in.Nodes[0].demoted = true }}, ""},
-		"never":                             {[]func(*Input){never}, "n1:5432"},
-		"never, lost WAL":                   {[]func(*Input){never, lacksWAL}, ""},
-		"never, with a successor":           {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
+		"require_all_followers":                 {[]func(*Input){requireAll}, "n1:5432"},
+		"require_all_followers, lost WAL":       {[]func(*Input){requireAll, lacksWAL}, ""},
+		"require_all_followers, by request":     {[]func(*Input){requireAll, func(in *Input) { in.Nodes[0].demoted = true }}, ""},
+		"require_all_followers, partial record": {[]func(*Input){requireAll, partial}, "n1:5432"},
+		"require_all_followers, lost record":    {[]func(*Input){requireAll, partial, replayed}, ""},
+		"never, partial record":                 {[]func(*Input){never, partial}, "n1:5432"},
+		"never":                                 {[]func(*Input){never}, "n1:5432"},
+		"never, lost WAL":                       {[]func(*Input){never, lacksWAL}, ""},
+		"never, with a successor":               {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
 	} {
 		in := newReturnedLeaderInput()
 		in.setChange(Failover, Fence, "")
@@ -49,5 +56,34 @@ func TestWindowHoldsALeaderThatAnOperatorHasDemoted(t *testing.T) {
 		if why := in.explainWindowHold(&in.Nodes[0]); (why != "") != demoted {
 			t.Errorf("demoted = %v: %q", demoted, why)
 		}
+	}
+}
+
+func TestWindowDoesNotHoldALeaderForAPartialRecord(t *testing.T) {
+	for name, c := range map[string]struct {
+		wrote, replayed, acked lsn.LSN
+		held                   bool
+	}{
+		"partial record":        {8192, 1000, 1000, false},
+		"complete record":       {8200, 1000, 1000, true},
+		"replayed by another":   {8192, 2000, 1000, true},
+		"acknowledged commit":   {8192, 1000, 2000, true},
+		"beyond max_lost_bytes": {2 << 20, 1000, 1000, true},
+	} {
+		in := newReturnedLeaderInput()
+		in.Maintenance, in.MaxLost, in.Acked = true, 1<<20, []lsn.Position{{Timeline: in.Decree.Timeline, LSN: c.acked}}
+		in.Nodes[0].Wrote, in.Nodes[1].Replayed = c.wrote, c.replayed
+		if why := in.explainWindowHold(&in.Nodes[0]); (why != "") != c.held {
+			t.Errorf("%s: %q", name, why)
+		}
+	}
+}
+
+func TestAdviceForAReturnedLeaderWhoseWALIsUnknown(t *testing.T) {
+	in := newReturnedLeaderInput()
+	in.RequireAll, in.Nodes[0].Wrote = true, 0
+	in.setChange(Failover, Fence, "")
+	if s := in.planFailover(); !s.Blocked || !strings.HasPrefix(in.adviseOnBlockedStep(s), "to keep n1:5432 as the leader, unless it was restored") {
+		t.Errorf("%+v: %s", s, in.adviseOnBlockedStep(s))
 	}
 }
