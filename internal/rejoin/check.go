@@ -72,7 +72,7 @@ func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 	if strings.Contains(command, "standby.signal") {
 		return errors.New("archive_command must not depend on standby.signal, which the agent keeps on the leader too")
 	}
-	return cmp.Or(err, h.checkCanArchiveWith(command, nil)) // after a reboot, the server's variables are unknown
+	return cmp.Or(err, checkSharesVariables(command, h.Env), h.checkCanArchiveWith(command, nil)) // after a reboot, the server's variables are unknown
 }
 
 var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>&]|$)`)

@@ -27,11 +27,23 @@ func (h *localServer) dropInheritedPassword() {
 	h.Env = slices.DeleteFunc(slices.Clone(h.Env), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
 }
 
+// hideOwnPassword keeps this process's PGPASSWORD from a server that has run without one, for the same reason.
+func (h *localServer) hideOwnPassword() {
+	if len(h.Env) > 0 && os.Getenv("PGPASSWORD") != "" && !hasVariable(h.Env, "PGPASSWORD") {
+		h.Env = append(slices.Clone(h.Env), "PGPASSWORD=")
+	}
+}
+
+func hasVariable(env []string, name string) bool {
+	return slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, name+"=") })
+}
+
 var (
 	// variableUse also matches quoted text, so that the variables in single quotes are skipped.
 	variableUse = regexp.MustCompile(`\\.|'[^']*'|"(?:\\.|[^"\\])*"|\$\w+|\$\{\w+\}`)
 	plainUse    = regexp.MustCompile(`\\.|\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)\}`)
-	readsFile   = regexp.MustCompile(`(?:^|[;&|({])\s*(?:\.|source|eval)\s`)
+	readsFile   = regexp.MustCompile(`(?:^|[;&|({])\s*(?:(?:\.|source|eval)\s|export\s+["$\x60])`)
+	anyUse      = regexp.MustCompile(`\$\{?([A-Za-z_]\w*)`)
 )
 
 // alwaysSet holds the variables that the shell or pg_ctl sets.
@@ -51,7 +63,7 @@ func findUnsetVariable(command string, env []string) string {
 				continue
 			}
 			assigned := regexp.MustCompile(`\b` + name + `:?=|\b(?:for|read)\s[^;&|]*?\b` + name + `\s*(?:in\b|[;&|<\s])`)
-			if !assigned.MatchString(command) && !slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, name+"=") }) {
+			if !assigned.MatchString(command) && !hasVariable(env, name) {
 				return name
 			}
 		}
@@ -63,6 +75,17 @@ func findUnsetVariable(command string, env []string) string {
 func checkVariables(setting, command string, env []string) error {
 	if name := findUnsetVariable(command, env); name != "" {
 		return fmt.Errorf("%s uses the variable %s: set it for lsnproxy too, or write ${%[2]s:-} if it is optional", setting, name)
+	}
+	return nil
+}
+
+// checkSharesVariables fails if archive_command names one of the server's variables that this process lacks. Quotes and
+// defaults do not matter, because the server's value is used, if only by a nested shell.
+func checkSharesVariables(command string, serverEnv []string) error {
+	for _, m := range anyUse.FindAllStringSubmatch(command, -1) {
+		if name := m[1]; hasVariable(serverEnv, name) && !hasVariable(os.Environ(), name) && !slices.Contains(alwaysSet, name) {
+			return fmt.Errorf("archive_command uses the server's variable %s: set it for lsnproxy too", name)
+		}
 	}
 	return nil
 }

@@ -24,6 +24,33 @@ func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	}
 }
 
+func TestStartGivesTheServerNoNewPassword(t *testing.T) {
+	for _, c := range []struct{ env, want string }{{"OTHER=1", "PGPASSWORD="}, {"PGPASSWORD=server", "PGPASSWORD=server"}} {
+		s := newTestServer(t, pgcluster.Options{})
+		r := s.newRejoin()
+		r.Env = []string{c.env}
+		must(t, r.Run(soon(t)))
+		t.Setenv("PGPASSWORD", "agent")
+		must(t, r.Start(soon(t), ""))
+		if env := pgproc.ReadEnvironment(mustValue(r.findDataDir()).postmasterPID()); !slices.Contains(env, c.want) {
+			t.Errorf("the server runs with %q", env)
+		}
+	}
+}
+
+func TestCheckSharesVariables(t *testing.T) {
+	t.Setenv("BOTH", "1")
+	for command, fails := range map[string]bool{
+		`sh -c 'cp %p $SERVER/%f'`:        true,
+		`cp %p ${SERVER:-/tmp}/%f`:        true,
+		`sh -c 'cp $PGDATA/%p $BOTH/$NO'`: false,
+	} {
+		if err := checkSharesVariables(command, []string{"SERVER=1", "BOTH=1", "PGDATA=1"}); (err != nil) != fails {
+			t.Errorf("%s: %v", command, err)
+		}
+	}
+}
+
 func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	for _, c := range []struct {
@@ -57,6 +84,7 @@ func TestFindUnsetVariable(t *testing.T) {
 		`cp %p "$SET/$NOT_SET/%f"`:                 "NOT_SET",
 		`envdir e sh -c 'cp %p $DIR' \$X "\$Y" $1`: "",
 		"set -a && . /etc/env && cp %p $DIR":       "",
+		"export $(cat /etc/env); cp %p $DIR":       "",
 		"for d in /a /b; do cp %p $d; done":        "",
 		"read -r DIR </etc/dir; cp %p $DIR":        "",
 		"cp %p ${NOT_SET:-/archive}/%f":            "",

@@ -151,6 +151,7 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 		if err := h.checkKeepsVolumes(ctx); err != nil {
 			return err
 		}
+		h.hideOwnPassword()
 		return h.startServer(ctx, options)
 	})
 }
