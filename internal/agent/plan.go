@@ -17,6 +17,7 @@ const (
 	writeGuard     action = "update standby.signal"
 	removeGuard    action = "remove standby.signal"
 	emptyGuard     action = "clear standby.signal" // the server has become an ordinary follower
+	restoreSignal  action = "put standby.signal back"
 	clearRecord    action = "record that the server has skipped no WAL"
 	removeSignal   action = "remove a signal file"
 	stopLeader     action = "stop the server"
@@ -244,6 +245,8 @@ func (s *situation) planForFollower() (action, string) {
 	switch {
 	case s.hasCurrentOrder(s.now) && s.order.Restored && s.server.hasStandbySignal && !s.server.isRestoring:
 		return stopFollower, "it is a restored leader, whose WAL could replace a follower's"
+	case s.hasCurrentOrder(s.now) && s.server.lostSignalOn != 0 && s.server.lostSignalOn <= max(s.server.checkpointTimeline, s.order.Timeline):
+		return restoreSignal, "without it, a promotion crashes the follower, and a restart makes it a leader"
 	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
 	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival && s.guard.NoCheckpointOn == 0:
 		return emptyGuard, "the server follows " + s.order.OtherLeader

@@ -43,6 +43,9 @@ func TestPlanRepair(t *testing.T) {
 	owed := func(s *situation) { s.owesGuard = true }
 	singleUser := func(s *situation) { s.server = serverState{pid: 7, singleUser: true, system: 1, timeline: 1} }
 	guardedInWindow := func(s *situation) { s.guardedInWindow, s.order.Maintenance, s.order.Timeline = true, true, 1 }
+	lostSignal := func(s *situation) {
+		s.server, s.order.Timeline = serverState{pid: 7, ready: true, system: 1, lostSignalOn: 1}, 1
+	}
 	type changes []func(*situation)
 	for _, c := range []struct {
 		name    string
@@ -50,6 +53,10 @@ func TestPlanRepair(t *testing.T) {
 		want    action
 	}{
 		{"a healthy leader", nil, doNothing},
+		{"a follower without standby.signal", changes{follower, lostSignal}, restoreSignal},
+		{"its promotion has removed the file", changes{follower, lostSignal, func(s *situation) { s.server.lostSignalOn = 2 }}, doNothing},
+		{"removed in a maintenance window", changes{follower, lostSignal, maintenance}, doNothing},
+		{"removed while no coordinator answers", changes{follower, lostSignal, isolated}, doNothing},
 		{"a shutdown that the switchover has given up", changes{stuck}, stopLeader},
 		{"a shutdown that it waits for", changes{stuck, func(s *situation) { s.order.ShutDown = true }}, doNothing},
 		{"an operator's shutdown", changes{stuck, func(s *situation) { s.shutDownPID = 0 }}, doNothing},

@@ -132,7 +132,7 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		resume = s.guard.Timeline
 	}
 	locked := s.active && !s.server.writable && !s.order.Following && r.wasRecentlyStuckOnLock()
-	wasRival, demoted := s.guard.Rival, s.signal.requested || s.server.hasStandbySignal && !s.hasGuard
+	wasRival, demoted := s.guard.Rival, s.signal.requested || !s.hasGuard && (s.server.hasStandbySignal || s.server.lostSignalOn != 0)
 	if resume != s.resume || locked != s.stuckOnLock || wasRival != s.wasRival || demoted != s.demoted {
 		r.update(func(s *state) bool {
 			s.resume, s.stuckOnLock, s.wasRival, s.demoted = resume, locked, wasRival, demoted
@@ -216,6 +216,8 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case removeGuard:
 		s.owesGuard = true // trackGuard does not take a stopped server with changed files for the leader
 		return removeStandbySignal(r.Data)
+	case restoreSignal:
+		return writeStandbySignal(r.Data, nil, false)
 	case clearRecord:
 		return clearPromotionRecord(r.Data, s.guard)
 	case emptyGuard:

@@ -49,6 +49,10 @@ type serverState struct {
 	// may still be sending and archiving WAL.
 	shutDownLSN lsn.LSN
 
+	// lostSignalOn is the newest timeline of a running follower that has no standby.signal, or 0. A promotion
+	// begins its timeline before it removes that file.
+	lostSignalOn uint32
+
 	wasFollower       bool // the server last ran in recovery
 	singleUser        bool // pid is a server in single-user mode
 	hasStandbySignal  bool
@@ -110,6 +114,8 @@ func readServerState(data string) (s serverState) {
 	}
 	if s.writable || s.pid == 0 || s.stopping || s.singleUser {
 		s.timeline = findNewestTimeline(data)
+	} else if s.ready && control.state == controlInArchiveRecovery && !s.hasStandbySignal && !s.isRestoring {
+		s.lostSignalOn = findNewestTimeline(data)
 	}
 	return s
 }

@@ -60,3 +60,11 @@ func TestLeaderThatShouldFollowDoesNotResume(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowersStandbySignalIsPutBack(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	s.startAgent(1, 1)
+	data := s.nodes[1].DataDir()
+	must(t, os.Remove(filepath.Join(data, guardFile)))
+	eventually(t, "the file is back", func() bool { return readServerState(data).hasStandbySignal })
+}

@@ -62,7 +62,7 @@ type Request struct {
 	ForeignWAL bool `json:"foreign_wal,omitempty"`
 	// InRecovery is set if the server runs as a follower. It may refuse every login even so.
 	InRecovery bool `json:"in_recovery,omitempty"`
-	// Demoted is set if the server has a standby.signal that is not, or not only, the guard of its agent.
+	// Demoted is set if the server is a follower for another reason than the guard of its agent, or is about to become one.
 	Demoted bool `json:"demoted,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
 	Resume uint32 `json:"resume,omitempty"`
