@@ -40,11 +40,11 @@ func (in *Input) planCatchUpAndChoice(candidates []*Node, source *Node, lostByte
 		if h, _ := in.assessCandidate(n); h == wouldCrash && h > bestHealth {
 			break // a promotion would crash it, and then no other follower could get its WAL
 		}
-		if n.Received < source.Received {
-			if s, ok := in.planCatchUp(n, source); ok {
-				return s
-			}
+		if in.hasFailedToCatchUp(n, source) {
 			continue
+		}
+		if n.Received < source.Received {
+			return in.planCatchUp(n, source)
 		}
 		for i := range in.Nodes {
 			if o := &in.Nodes[i]; o.isReachable() && o.CatchUpFrom != "" && o.Refused[StopReceiver] == "" {
@@ -83,32 +83,32 @@ func (in *Input) explainNoCatchUp(n *Node) string {
 	return n.Refused[CatchUp]
 }
 
-// planCatchUp returns the next Step that makes n stream from the source. It returns false if n may
-// not, is not streaming after Timeout, or has not finished after Drain.
-func (in *Input) planCatchUp(n, source *Node) (Step, bool) {
-	if in.explainNoCatchUp(n) != "" {
-		return Step{}, false
-	}
-	why := fmt.Sprintf("%s must first receive %d bytes of WAL from %s", n.Address, bytesBehind(source.Received, n.Received), source.Address)
+// hasFailedToCatchUp reports whether n lacks some of the source's WAL, and may not stream it, is not streaming
+// after Timeout, or has not finished after Drain.
+func (in *Input) hasFailedToCatchUp(n, source *Node) bool {
 	began, ok := in.Decree.Change.CatchUps[n.Address]
-	if !ok {
+	// The start time may come from another proxy's clock. A wrong result only shortens the attempt.
+	elapsed := (time.Duration(in.Wall-began) * time.Millisecond).Abs()
+	streaming := n.Streaming && n.CatchUpFrom == source.Address
+	overdue := ok && (elapsed >= in.Drain || elapsed >= in.Timeout && !streaming)
+	return n.Received < source.Received && (overdue || in.explainNoCatchUp(n) != "")
+}
+
+// planCatchUp returns the next Step that makes n stream from the source.
+func (in *Input) planCatchUp(n, source *Node) Step {
+	why := fmt.Sprintf("%s must first receive %d bytes of WAL from %s", n.Address, bytesBehind(source.Received, n.Received), source.Address)
+	if _, began := in.Decree.Change.CatchUps[n.Address]; !began {
 		c := *in.Decree.Change
 		c.CatchUps = map[string]int64{n.Address: in.Wall}
 		maps.Copy(c.CatchUps, in.Decree.Change.CatchUps)
 		s := in.newLeaderRecordStep(CatchingUp, "", in.Decree.Timeline, &c, "%s", why)
 		s.Node = n.Address
-		return s, true
+		return s
 	}
-	// The start time may come from another proxy's clock. A wrong result only shortens the attempt.
-	elapsed := (time.Duration(in.Wall-began) * time.Millisecond).Abs()
-	streaming := n.Streaming && n.CatchUpFrom == source.Address
-	switch {
-	case elapsed >= in.Drain, elapsed >= in.Timeout && !streaming:
-		return Step{}, false
-	case n.CatchUpFrom != source.Address:
-		return Step{Do: CatchUp, Phase: CatchingUp, Node: n.Address, To: source.Address, Why: why}, true
+	if n.CatchUpFrom != source.Address {
+		return Step{Do: CatchUp, Phase: CatchingUp, Node: n.Address, To: source.Address, Why: why}
 	}
-	return Step{Phase: CatchingUp, Node: n.Address, Why: why}, true
+	return Step{Phase: CatchingUp, Node: n.Address, Why: why}
 }
 
 // isCatchingUp reports whether the failover in progress has made n stream from another follower.

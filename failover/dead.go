@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // Declaration is an operator's statement that a server is dead. The plan then acts as if the server
@@ -21,6 +22,8 @@ type Declaration struct {
 	// LossEpoch is the epoch of the failover in which the operator accepts the loss of synchronous
 	// commits that only this server has, or 0.
 	LossEpoch uint64 `json:"loss_epoch,omitempty"`
+	// RivalAt is where the leader's WAL ended if the server had been promoted in its absence, or zero.
+	RivalAt lsn.Position `json:"rival_at,omitzero"`
 }
 
 func (d *Declaration) coversAddress(address string) bool {
@@ -161,6 +164,9 @@ func (in *Input) newDeclaration(address string) (Node, Declaration, error) {
 	}
 	if c != nil && c.Phase == Promotion && c.Target == node.Address {
 		d.TargetOn = c.Timeline
+	}
+	if in.hasLedSinceLeader(&node) {
+		d.RivalAt = in.findLeaderEnd()
 	}
 	return node, d, nil
 }

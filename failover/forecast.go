@@ -161,7 +161,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			"otherwise stop it and its agent before you start any follower, because its WAL can replace theirs")
 	} else if old := in.nodeAt(c.Old); old != nil && !old.Dead && (in.mayOldLeaderTargetRival(old) || in.wouldHaveRemainedLeader(old)) {
 		advice = append(advice, "to keep "+c.Old+" as the leader, restart it "+asOwnStartRecipe)
-	} else if old != nil && !old.Dead && in.isNowFollower(old) && old.Agent && in.findWALOfUnrestoredLeader(old) == 0 {
+	} else if old != nil && !old.Dead && in.isNowFollower(old) && old.Agent {
 		advice = append(advice, "to keep "+c.Old+" as the leader, unless it was restored from a backup, restart it "+asOwnStartRecipe)
 	} else if old == nil || !old.Dead {
 		caveat := in.qualifyLeaderStart()

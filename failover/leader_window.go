@@ -40,14 +40,15 @@ func (in *Input) hasEveryRecord(has, flushed lsn.LSN) bool {
 // agent's standby.signal. The settings that restrict the choice of a successor must not keep it from that.
 func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
 	c := in.Decree.Change
-	return n != nil && n.Address == c.Old && c.Restored == "" && len(c.Rivals) == 0 && !n.Dead && in.hasUsableWAL(n) &&
+	return n != nil && n.Address == c.Old && c.Restored == "" && !in.hasRivalReplacedLeader() && !n.Dead && in.hasUsableWAL(n) &&
 		in.hasRestartedAsFollower(n) && in.hasEveryRecord(n.Received, in.oldLeaderEndLSN())
 }
 
 // isExcludedByPriority reports whether n has the priority never, unless it is such a leader, and has no successor.
 func (in *Input) isExcludedByPriority(n *Node) bool {
-	return n.Priority == NeverPromote && (!in.wouldHaveRemainedLeader(n) ||
-		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Priority != NeverPromote && in.isPromotable(&o) }))
+	return n.Priority == NeverPromote && (!in.wouldHaveRemainedLeader(n) || slices.ContainsFunc(in.Nodes, func(o Node) bool {
+		return o.Priority != NeverPromote && in.isPromotable(&o) && !in.hasFailedToCatchUp(&o, in.findCatchUpSource())
+	}))
 }
 
 // findWALOfUnrestoredLeader returns how much WAL the leader has replayed unless it was restored, or 0 if that is unknown.

@@ -34,9 +34,13 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 		"require_all_followers, partial record": {[]func(*Input){requireAll, partial}, "n1:5432"},
 		"require_all_followers, lost record":    {[]func(*Input){requireAll, partial, replayed}, ""},
 		"never, partial record":                 {[]func(*Input){never, partial}, "n1:5432"},
-		"never":                                 {[]func(*Input){never}, "n1:5432"},
-		"never, lost WAL":                       {[]func(*Input){never, lacksWAL}, ""},
-		"never, with a successor":               {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
+		"never, with a successor that cannot catch up": {[]func(*Input){never, func(in *Input) {
+			in.Nodes[1].Priority, in.Nodes[1].Received, in.Nodes[1].Replayed = 1, 900, 900
+			in.Decree.Change.CatchUps = map[string]int64{"n2:5432": in.Wall - in.Timeout.Milliseconds()}
+		}}, "n1:5432"},
+		"never":                   {[]func(*Input){never}, "n1:5432"},
+		"never, lost WAL":         {[]func(*Input){never, lacksWAL}, ""},
+		"never, with a successor": {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
 	} {
 		in := newReturnedLeaderInput()
 		in.setChange(Failover, Fence, "")

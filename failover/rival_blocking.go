@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -120,7 +121,26 @@ func (in *Input) findBlockingRival() *Node {
 const rivalsHistoryProblem = "may have read the timeline history of a promoted server from the WAL archive"
 
 func (in *Input) canReadRivalsHistory(n *Node) bool {
-	return n.restores && len(in.Decree.Change.Rivals) > 0
+	return n.restores && in.hasRivalReplacedLeader()
+}
+
+// hasRivalReplacedLeader reports whether someone has promoted a server since the leader last wrote. No leader change
+// records one that was declared dead in a maintenance window, or while the failover was postponed.
+func (in *Input) hasRivalReplacedLeader() bool {
+	c := in.Decree.Change
+	return c != nil && len(c.Rivals) > 0 || slices.ContainsFunc(in.Dead, func(d Declaration) bool {
+		end := in.findLeaderEnd()
+		return d.RivalAt.Timeline != 0 && d.RivalAt.Timeline == end.Timeline && d.RivalAt.LSN >= end.LSN
+	})
+}
+
+// findLeaderEnd returns how far the proxies have seen the recorded or former leader write.
+func (in *Input) findLeaderEnd() lsn.Position {
+	c := in.Decree.Change
+	if c == nil || in.Decree.Leader != "" {
+		c = in.newLeaderChange(Failover, "")
+	}
+	return lsn.Position{Timeline: c.Timeline, LSN: c.End}
 }
 
 // mayOldLeaderTargetRival reports whether n is the former leader, and may have begun its recovery with that target.
@@ -136,7 +156,7 @@ const (
 // qualifyLeaderStart returns what to append to the advice to start the recorded or former leader. With its agent's
 // standby.signal, that server would follow a rival's timeline from the archive.
 func (in *Input) qualifyLeaderStart() string {
-	if c := in.Decree.Change; c != nil && len(c.Rivals) > 0 || in.findBlockingRival() != nil {
+	if in.hasRivalReplacedLeader() || in.findBlockingRival() != nil {
 		return ownStartCaveat
 	}
 	return ""

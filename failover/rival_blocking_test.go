@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // A blocked promotion may become possible again after an operator has promoted another follower.
@@ -301,6 +302,35 @@ func TestFollowerThatMayHaveARivalsHistoryDoesNotCatchUp(t *testing.T) {
 			if (s.Phase == CatchingUp || s.Do == CatchUp) == restores || s.Blocked != (restores && priority == NeverPromote) {
 				t.Errorf("restore_command %v, the source's priority %d: %+v", restores, priority, s)
 			}
+		}
+	}
+}
+
+func TestRivalThatIsDeclaredDeadInAWindowIsRemembered(t *testing.T) {
+	for name, c := range map[string]struct {
+		promoted bool
+		end      lsn.LSN
+		want     bool
+	}{
+		"promoted":                      {true, 1000, true},
+		"control: not promoted":         {false, 1000, false},
+		"control: the leader came back": {true, 2000, false},
+	} {
+		in := newAgentInput()
+		in.Maintenance, in.Nodes[0].Failed, in.Nodes[1].restores = true, "connection refused", true
+		in.Sights = []Sight{{Leader: "n1:5432", Timeline: in.Decree.Timeline, End: 1000}}
+		if c.promoted {
+			in.Nodes[2].Follower, in.Nodes[2].Timeline = false, in.Decree.Timeline+1
+		}
+		dead, _, err := in.planDeclareDead("n3:5432", false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		in.Dead = dead
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.End = c.end
+		if why := in.explainNoCatchUp(&in.Nodes[1]); (why != "") != c.want {
+			t.Errorf("%s: %q", name, why)
 		}
 	}
 }
