@@ -224,6 +224,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))
 	case stopLeader:
 		s.stoppedByUs = true
+		s.signal.requested = s.signal.requested && (s.toldToStop || s.server.stopping) // a fence is not the operator's restart
 		return r.stopLeader(&s.state)
 	case stopForBacklog:
 		s.backlog.stoppedPID = s.server.pid
