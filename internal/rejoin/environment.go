@@ -27,10 +27,12 @@ func (h *localServer) dropInheritedPassword() {
 	h.Env = slices.DeleteFunc(slices.Clone(h.Env), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
 }
 
-// hideOwnPassword keeps this process's PGPASSWORD from a server that has run without one, for the same reason.
-func (h *localServer) hideOwnPassword() {
-	if len(h.Env) > 0 && os.Getenv("PGPASSWORD") != "" && !hasVariable(h.Env, "PGPASSWORD") {
-		h.Env = append(slices.Clone(h.Env), "PGPASSWORD=")
+// hideOwnVariables keeps these variables of this process from a server that is known to have run without them.
+func (h *localServer) hideOwnVariables(names ...string) {
+	for _, name := range names {
+		if len(h.Env) > 0 && !hasVariable(h.Env, name) && !slices.Contains(h.Env, name) {
+			h.Env = append(slices.Clone(h.Env), name) // see runProgramWithEnv
+		}
 	}
 }
 
@@ -39,11 +41,13 @@ func hasVariable(env []string, name string) bool {
 }
 
 var (
-	// variableUse also matches quoted text, so that the variables in single quotes are skipped.
-	variableUse = regexp.MustCompile(`\\.|'[^']*'|"(?:\\.|[^"\\])*"|\$\w+|\$\{\w+\}`)
-	plainUse    = regexp.MustCompile(`\\.|\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)\}`)
-	readsFile   = regexp.MustCompile(`(?:^|[;&|({])\s*(?:(?:\.|source|eval)\s|export\s+["$\x60])`)
+	// quotedText also matches an escaped character, which begins no quotation.
+	quotedText  = regexp.MustCompile(`\\.|'[^']*'|"(?:\\.|[^"\\])*"`)
+	nestedShell = regexp.MustCompile(`\b(?:a|ba|da|k|z)?sh\s[^'";&|]*-\w*c\s`)
+	// requiredUse matches an escaped character, or a variable that has no default.
+	requiredUse = regexp.MustCompile(`\\.|\$([A-Za-z_]\w*)|\$\{#?([A-Za-z_]\w*)(?:[}%#/^,]|:[^-=+?])`)
 	anyUse      = regexp.MustCompile(`\$\{?([A-Za-z_]\w*)`)
+	readsFile   = regexp.MustCompile(`(?:^|[;&|({'"])\s*(?:(?:\.|source|eval)\s|export\s+["$\x60])`)
 )
 
 // alwaysSet holds the variables that the shell or pg_ctl sets.
@@ -56,19 +60,31 @@ func findUnsetVariable(command string, env []string) string {
 		return ""
 	}
 	env = slices.Concat(env, os.Environ())
-	for _, text := range variableUse.FindAllString(command, -1) {
-		for _, m := range plainUse.FindAllStringSubmatch(text, -1) {
-			name := m[1] + m[2]
-			if name == "" || text[0] == '\'' || slices.Contains(alwaysSet, name) {
-				continue
-			}
-			assigned := regexp.MustCompile(`\b` + name + `:?=|\b(?:for|read)\s[^;&|]*?\b` + name + `\s*(?:in\b|[;&|<\s])`)
-			if !assigned.MatchString(command) && !hasVariable(env, name) {
-				return name
-			}
+	for _, m := range requiredUse.FindAllStringSubmatch(findExpandedText(command), -1) {
+		name := m[1] + m[2]
+		if name == "" || slices.Contains(alwaysSet, name) || hasVariable(env, name) {
+			continue
+		}
+		if assigned := regexp.MustCompile(`\b` + name + `:?=|\b(?:for|read)\s[^;&|]*?\b` + name + `\s*(?:in\b|[;&|<\s])`); !assigned.MatchString(command) {
+			return name
 		}
 	}
 	return ""
+}
+
+// findExpandedText returns the parts of a command in which a shell expands this process's variables. Quotes
+// protect nothing from a nested shell, but envdir gives that shell other variables.
+func findExpandedText(command string) string {
+	var nested string
+	if at := nestedShell.FindStringIndex(command); at != nil && !strings.Contains(command[:at[0]], "envdir") {
+		command, nested = command[:at[1]], strings.ReplaceAll(command[at[1]:], `\`, " ")
+	}
+	return quotedText.ReplaceAllStringFunc(command, func(text string) string {
+		if text[0] == '\'' {
+			return " "
+		}
+		return text
+	}) + nested
 }
 
 // checkVariables fails if the command in a setting uses a variable that neither env nor this process has.

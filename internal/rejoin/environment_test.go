@@ -16,23 +16,24 @@ func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	must(t, first.Run(soon(t)))
 	must(t, first.Start(soon(t), ""))
 	t.Setenv("BOTH", "shell")
+	t.Setenv("PGPORT", "1")
 	second := s.newRejoin()
 	must(t, second.Follow(soon(t), ""))
 	env := pgproc.ReadEnvironment(mustValue(second.findDataDir()).postmasterPID())
-	if !slices.Contains(env, "ONLY_THE_SERVER=1") || !slices.Contains(env, "BOTH=server") || slices.Contains(env, "PGPASSWORD=old") {
+	if !slices.Contains(env, "ONLY_THE_SERVER=1") || !slices.Contains(env, "BOTH=server") || slices.Contains(env, "PGPASSWORD=old") || hasVariable(env, "PGPORT") {
 		t.Errorf("the server runs with %q", env)
 	}
 }
 
 func TestStartGivesTheServerNoNewPassword(t *testing.T) {
-	for _, c := range []struct{ env, want string }{{"OTHER=1", "PGPASSWORD="}, {"PGPASSWORD=server", "PGPASSWORD=server"}} {
+	for _, own := range []string{"OTHER=1", "PGPASSWORD=server"} {
 		s := newTestServer(t, pgcluster.Options{})
 		r := s.newRejoin()
-		r.Env = []string{c.env}
+		r.Env = []string{own}
 		must(t, r.Run(soon(t)))
 		t.Setenv("PGPASSWORD", "agent")
 		must(t, r.Start(soon(t), ""))
-		if env := pgproc.ReadEnvironment(mustValue(r.findDataDir()).postmasterPID()); !slices.Contains(env, c.want) {
+		if env := pgproc.ReadEnvironment(mustValue(r.findDataDir()).postmasterPID()); !slices.Contains(env, own) || slices.Contains(env, "PGPASSWORD=agent") {
 			t.Errorf("the server runs with %q", env)
 		}
 	}
@@ -78,18 +79,26 @@ func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 
 func TestFindUnsetVariable(t *testing.T) {
 	for command, want := range map[string]string{
-		"cp %p /archive/$NOT_SET/%f":               "NOT_SET",
-		"$PATH $PGDATA ${NOT_SET}":                 "NOT_SET",
-		`echo "it's $lower" 'x'`:                   "lower",
-		`cp %p "$SET/$NOT_SET/%f"`:                 "NOT_SET",
-		`envdir e sh -c 'cp %p $DIR' \$X "\$Y" $1`: "",
-		"set -a && . /etc/env && cp %p $DIR":       "",
-		"export $(cat /etc/env); cp %p $DIR":       "",
-		"for d in /a /b; do cp %p $d; done":        "",
-		"read -r DIR </etc/dir; cp %p $DIR":        "",
-		"cp %p ${NOT_SET:-/archive}/%f":            "",
-		"NOT_SET=/archive; cp %p $NOT_SET/":        "",
-		"cp %p /archive/%f.$$ $(hostname)":         "",
+		"cp %p /archive/$NOT_SET/%f":                     "NOT_SET",
+		"$PATH $PGDATA ${NOT_SET}":                       "NOT_SET",
+		`echo "it's $lower" 'x'`:                         "lower",
+		`cp %p "$SET/$NOT_SET/%f"`:                       "NOT_SET",
+		`envdir e sh -c 'cp %p $DIR' \$X "\$Y" $1`:       "",
+		"set -a && . /etc/env && cp %p $DIR":             "",
+		"export $(cat /etc/env); cp %p $DIR":             "",
+		`bash -o pipefail -c 'gzip <%p >/a/$NOT_SET/%f'`: "NOT_SET",
+		`/bin/sh -ec "cp %p \$NOT_SET/%f"`:               "NOT_SET",
+		`sh -c '. /etc/env; cp %p $DIR'`:                 "",
+		`cp %p ${NOT_SET%/}/%f`:                          "NOT_SET",
+		`cp %p ${NOT_SET:0:4}/%f`:                        "NOT_SET",
+		`cp %p ${NOT_SET:?}/%f`:                          "",
+		`ssh -c aes128-ctr host 'cat >$DIR/%f' <%p`:      "",
+		`df | awk '{print $NF}'`:                         "",
+		"for d in /a /b; do cp %p $d; done":              "",
+		"read -r DIR </etc/dir; cp %p $DIR":              "",
+		"cp %p ${NOT_SET:-/archive}/%f":                  "",
+		"NOT_SET=/archive; cp %p $NOT_SET/":              "",
+		"cp %p /archive/%f.$$ $(hostname)":               "",
 	} {
 		if got := findUnsetVariable(command, []string{"SET="}); got != want {
 			t.Errorf("%s: %q", command, got)

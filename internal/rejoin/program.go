@@ -38,7 +38,7 @@ func (r *Rejoin) runProgram(ctx context.Context, program string, args ...string)
 	return out.combined, err
 }
 
-// runProgramWithEnv runs a PostgreSQL program with additional environment variables. The program is
+// runProgramWithEnv runs a PostgreSQL program with additional environment variables; a name without "=" removes one. The program is
 // killed if this process dies, because it could otherwise wait forever for an unresponsive server.
 func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program string, args ...string) (programOutput, error) {
 	path := program
@@ -53,7 +53,8 @@ func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program st
 	cmd.Args[0] = cmd.Path // pg_ctl would look for itself in the PATH of env
 	// A server must not send its own state to the caller's systemd unit.
 	cmd.Env = slices.DeleteFunc(append(cmd.Environ(), env...), func(variable string) bool {
-		return strings.HasPrefix(variable, "NOTIFY_SOCKET=") || strings.HasPrefix(variable, "WATCHDOG_")
+		name, _, _ := strings.Cut(variable, "=")
+		return name == "NOTIFY_SOCKET" || strings.HasPrefix(name, "WATCHDOG_") || slices.Contains(env, name)
 	})
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr

@@ -151,7 +151,7 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 		if err := h.checkKeepsVolumes(ctx); err != nil {
 			return err
 		}
-		h.hideOwnPassword()
+		h.hideOwnVariables("PGPASSWORD") // it would take precedence over the password file
 		return h.startServer(ctx, options)
 	})
 }

@@ -114,14 +114,14 @@ func identifyFile(info os.FileInfo, err error) string {
 // maxArchiveSample is how many entries of an archive are read. It may have millions.
 const maxArchiveSample = 100
 
-var segmentPrefix = regexp.MustCompile(`^[0-9A-F]{24}`)
+var segmentInName = regexp.MustCompile(`[0-9A-F]{24}`)
 
 // hasHiddenSegments needs two segments as proof, because a directory for temporary files has one and need not be shared.
 func hasHiddenSegments(theirs *os.File, ours string) bool {
 	names, _ := theirs.Readdirnames(maxArchiveSample) // io.EOF if it is empty
 	hidden := map[string]bool{}
 	for _, name := range names {
-		if segment := segmentPrefix.FindString(name); segment != "" {
+		if segment := segmentInName.FindString(name); segment != "" {
 			if _, err := os.Lstat(filepath.Join(ours, name)); err != nil {
 				hidden[segment] = true
 			}

@@ -21,6 +21,7 @@ func TestArchiveThatOnlyTheServerSees(t *testing.T) {
 		"compressed and quoted": {"gzip <%p >'DIR/%f.gz'", []string{first + ".gz", second + ".gz"}, nil, true},
 		"behind a link":         {"cp %p /link/%f", []string{first, second}, nil, true},
 		"shared":                {"cp %p DIR/%f", []string{first, second}, []string{first, second}, false},
+		"names with a prefix":   {"cp %p DIR/wal_%f", []string{"wal_" + first, "wal_" + second}, nil, true},
 		"an old copy":           {"cp %p DIR/%f", []string{first, second, "000000010000000000000003"}, []string{first}, true},
 		"temporary files":       {"gzip <%p >DIR/%f.gz && upload DIR/%f.gz", []string{first, first + ".gz", "other"}, nil, false},
 		"on another host":       {"scp %p backup:DIR/%f", []string{first, second}, nil, false},
