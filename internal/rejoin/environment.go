@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -25,6 +26,12 @@ func (h *localServer) inheritEnvironment() {
 // PGPASSWORD would take precedence over its password file.
 func (h *localServer) dropInheritedPassword() {
 	h.Env = slices.DeleteFunc(slices.Clone(h.Env), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
+}
+
+// clientVariables are meant for this process's connections. A server would take them as its settings, or apply them to its
+// primary_conninfo. Those for passwords and TLS are missing, because that connection was tested with them.
+var clientVariables = []string{
+	"PGPORT", "PGDATESTYLE", "PGCLIENTENCODING", "PGAPPNAME", "PGHOSTADDR", "PGOPTIONS", "PGSERVICE", "PGTARGETSESSIONATTRS",
 }
 
 // hideOwnVariables keeps these variables of this process from a server that is known to have run without them.
@@ -62,14 +69,20 @@ func findUnsetVariable(command string, env []string) string {
 	env = slices.Concat(env, os.Environ())
 	for _, m := range requiredUse.FindAllStringSubmatch(findExpandedText(command), -1) {
 		name := m[1] + m[2]
-		if name == "" || slices.Contains(alwaysSet, name) || hasVariable(env, name) {
-			continue
-		}
-		if assigned := regexp.MustCompile(`\b` + name + `:?=|\b(?:for|read)\s[^;&|]*?\b` + name + `\s*(?:in\b|[;&|<\s])`); !assigned.MatchString(command) {
+		if name != "" && !slices.Contains(alwaysSet, name) && !hasVariable(env, name) && !isAssignedIn(command, name) {
 			return name
 		}
 	}
 	return ""
+}
+
+// isAssignedIn reports whether the command gives the variable a value other than its own.
+func isAssignedIn(command, name string) bool {
+	compile := func(pattern string) *regexp.Regexp {
+		return regexp.MustCompile(strings.ReplaceAll(pattern, "NAME", name))
+	}
+	command = compile(`\bNAME=[^\s;&|]*?\$(?:NAME\b|\{NAME[}%#/])`).ReplaceAllString(command, " ")
+	return compile(`(?:^|[^-\w])NAME:?=|\b(?:for|read)\s[^;&|]*?\bNAME\s*(?:in\b|[;&|<\s])`).MatchString(command)
 }
 
 // findExpandedText returns the parts of a command in which a shell expands this process's variables. Quotes
@@ -95,13 +108,17 @@ func checkVariables(setting, command string, env []string) error {
 	return nil
 }
 
-// checkSharesVariables fails if archive_command names one of the server's variables that this process lacks. Quotes and
-// defaults do not matter, because the server's value is used, if only by a nested shell.
+// checkSharesVariables fails if this process lacks the server's value of a variable that archive_command names, or would
+// give the server another name. After a reboot, only its own variables are known. Quotes and defaults do not matter.
 func checkSharesVariables(command string, serverEnv []string) error {
+	differs := func(name string) bool { return !slices.Contains(serverEnv, name+"="+os.Getenv(name)) }
 	for _, m := range anyUse.FindAllStringSubmatch(command, -1) {
-		if name := m[1]; hasVariable(serverEnv, name) && !hasVariable(os.Environ(), name) && !slices.Contains(alwaysSet, name) {
-			return fmt.Errorf("archive_command uses the server's variable %s: set it for lsnproxy too", name)
+		if name := m[1]; hasVariable(serverEnv, name) && differs(name) && name != "PATH" && !slices.Contains(alwaysSet, name) {
+			return fmt.Errorf("archive_command uses the server's variable %s: give lsnproxy the same value", name)
 		}
+	}
+	if len(serverEnv) > 0 && os.Getenv("PGAPPNAME") != "" && differs("PGAPPNAME") {
+		return errors.New("PGAPPNAME is not the server's, and would rename it as a standby: remove that variable for lsnproxy")
 	}
 	return nil
 }

@@ -17,10 +17,11 @@ func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	must(t, first.Start(soon(t), ""))
 	t.Setenv("BOTH", "shell")
 	t.Setenv("PGPORT", "1")
+	t.Setenv("PGAPPNAME", "shell")
 	second := s.newRejoin()
 	must(t, second.Follow(soon(t), ""))
 	env := pgproc.ReadEnvironment(mustValue(second.findDataDir()).postmasterPID())
-	if !slices.Contains(env, "ONLY_THE_SERVER=1") || !slices.Contains(env, "BOTH=server") || slices.Contains(env, "PGPASSWORD=old") || hasVariable(env, "PGPORT") {
+	if !slices.Contains(env, "ONLY_THE_SERVER=1") || !slices.Contains(env, "BOTH=server") || slices.Contains(env, "PGPASSWORD=old") || hasVariable(env, "PGPORT") || hasVariable(env, "PGAPPNAME") {
 		t.Errorf("the server runs with %q", env)
 	}
 }
@@ -41,13 +42,23 @@ func TestStartGivesTheServerNoNewPassword(t *testing.T) {
 
 func TestCheckSharesVariables(t *testing.T) {
 	t.Setenv("BOTH", "1")
+	t.Setenv("MOVED", "old")
+	t.Setenv("PGAPPNAME", "")
 	for command, fails := range map[string]bool{
 		`sh -c 'cp %p $SERVER/%f'`:        true,
+		`cp %p $MOVED/%f`:                 true,
+		`PATH=$PATH:/opt push %p`:         false,
 		`cp %p ${SERVER:-/tmp}/%f`:        true,
 		`sh -c 'cp $PGDATA/%p $BOTH/$NO'`: false,
 	} {
-		if err := checkSharesVariables(command, []string{"SERVER=1", "BOTH=1", "PGDATA=1"}); (err != nil) != fails {
+		if err := checkSharesVariables(command, []string{"SERVER=1", "BOTH=1", "PGDATA=1", "MOVED=new", "PATH=/"}); (err != nil) != fails {
 			t.Errorf("%s: %v", command, err)
+		}
+	}
+	t.Setenv("PGAPPNAME", "db1")
+	for own, fails := range map[string]bool{"OTHER=1": true, "PGAPPNAME=db2": true, "PGAPPNAME=db1": false} {
+		if err := checkSharesVariables("", []string{own}); (err != nil) != fails {
+			t.Errorf("a server with %s: %v", own, err)
 		}
 	}
 }
@@ -94,6 +105,9 @@ func TestFindUnsetVariable(t *testing.T) {
 		`cp %p ${NOT_SET:?}/%f`:                          "",
 		`ssh -c aes128-ctr host 'cat >$DIR/%f' <%p`:      "",
 		`df | awk '{print $NF}'`:                         "",
+		`env NOT_SET="$NOT_SET/a" push %p`:               "NOT_SET",
+		`push --stanza=main $stanza`:                     "stanza",
+		`NOT_SET=${NOT_SET:-/a}; cp %p $NOT_SET`:         "",
 		"for d in /a /b; do cp %p $d; done":              "",
 		"read -r DIR </etc/dir; cp %p $DIR":              "",
 		"cp %p ${NOT_SET:-/archive}/%f":                  "",

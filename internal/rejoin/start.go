@@ -86,7 +86,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		return err
 	}
 	h.warnOfUnsetVariables(ctx)
-	h.hideOwnVariables("PGPORT", "PGDATESTYLE", "PGCLIENTENCODING") // the server takes them as settings
+	h.hideOwnVariables(clientVariables...)
 	if options == "" {
 		options = shellQuote(h.options)
 	}
