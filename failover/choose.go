@@ -158,13 +158,19 @@ func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, &c, "%s", why)
 }
 
-// oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. It uses
-// the proxies' health checks, their acknowledged commits, and every follower's receive LSN,
+// oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. A commit's LSN can
+// include WAL that was never flushed.
+func (in *Input) oldLeaderEndLSN() lsn.LSN {
+	return max(in.oldLeaderFlushLSN(), in.highestAckedCommitLSN(in.Decree.Change.Timeline))
+}
+
+// oldLeaderFlushLSN returns the highest LSN that the former leader is known to have flushed. It uses
+// the proxies' health checks and every follower's receive LSN,
 // including those of unreachable followers. While the former leader has not been seen, a primary on its
 // timeline counts too, because it may be that server at another address.
-func (in *Input) oldLeaderEndLSN() lsn.LSN {
+func (in *Input) oldLeaderFlushLSN() lsn.LSN {
 	c := in.Decree.Change
-	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
+	end := max(c.End, in.Mark)
 	old := in.nodeAt(c.Old)
 	unseen := c.End == 0 && (old == nil || old.Seen == 0)
 	for i := range in.Nodes {

@@ -32,7 +32,10 @@ func (in *Input) hasRestartedAsFollower(leader *Node) bool {
 // hasEveryRecord reports whether the leader's WAL, which ends at has, lacks no known record before flushed. A crash
 // can leave a partial record, which is never replayed.
 func (in *Input) hasEveryRecord(has, flushed lsn.LSN) bool {
-	complete := max(in.highestAckedCommitLSN(in.Decree.Timeline), in.findHighestReplayLSN())
+	complete := in.findHighestReplayLSN()
+	if acked := in.highestAckedCommitLSN(in.Decree.Timeline); acked <= flushed {
+		complete = max(complete, acked)
+	}
 	return has >= flushed || has >= complete && in.mayLackOnlyPartialRecord(has, flushed)
 }
 
@@ -41,7 +44,7 @@ func (in *Input) hasEveryRecord(has, flushed lsn.LSN) bool {
 func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
 	c := in.Decree.Change
 	return n != nil && n.Address == c.Old && c.Restored == "" && !in.hasRivalReplacedLeader() && !n.Dead && in.hasUsableWAL(n) &&
-		in.hasRestartedAsFollower(n) && in.hasEveryRecord(n.Received, in.oldLeaderEndLSN())
+		in.hasRestartedAsFollower(n) && in.hasEveryRecord(n.Received, in.oldLeaderFlushLSN())
 }
 
 // isExcludedByPriority reports whether n has the priority never, unless it is such a leader, and has no successor.

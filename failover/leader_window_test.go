@@ -23,6 +23,9 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	requireAll := func(in *Input) { in.RequireAll = true }
 	lacksWAL := func(in *Input) { in.Nodes[0].Wrote = 2000 }
 	partial := func(in *Input) { in.Nodes[0].Wrote, in.MaxLost = 8192, 1<<20 }
+	unflushed := func(in *Input) {
+		in.Acked, in.MaxLost = []lsn.Position{{Timeline: in.Decree.Timeline, LSN: 9000}}, 1<<20
+	}
 	replayed := func(in *Input) { in.Nodes[1].Received, in.Nodes[1].Replayed = 2000, 2000 }
 	for name, c := range map[string]struct {
 		changes []func(*Input)
@@ -33,6 +36,8 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 		"require_all_followers, by request":     {[]func(*Input){requireAll, func(in *Input) { in.Nodes[0].demoted = true }}, ""},
 		"require_all_followers, partial record": {[]func(*Input){requireAll, partial}, "n1:5432"},
 		"require_all_followers, lost record":    {[]func(*Input){requireAll, partial, replayed}, ""},
+		"require_all_followers, unflushed WAL":  {[]func(*Input){requireAll, unflushed}, "n1:5432"},
+		"require_all_followers, both":           {[]func(*Input){requireAll, partial, unflushed}, "n1:5432"},
 		"never, partial record":                 {[]func(*Input){never, partial}, "n1:5432"},
 		"never, with a successor that cannot catch up": {[]func(*Input){never, func(in *Input) {
 			in.Nodes[1].Priority, in.Nodes[1].Received, in.Nodes[1].Replayed = 1, 900, 900

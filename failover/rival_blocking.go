@@ -125,12 +125,13 @@ func (in *Input) canReadRivalsHistory(n *Node) bool {
 }
 
 // hasRivalReplacedLeader reports whether someone has promoted a server since the leader last wrote. No leader change
-// records one that was declared dead in a maintenance window, or while the failover was postponed.
+// records one that was declared dead in a maintenance window, or while the failover was postponed. The declaration
+// may be old, so it counts only while the leader's end is known.
 func (in *Input) hasRivalReplacedLeader() bool {
 	c := in.Decree.Change
 	return c != nil && len(c.Rivals) > 0 || slices.ContainsFunc(in.Dead, func(d Declaration) bool {
 		end := in.findLeaderEnd()
-		return d.RivalAt.Timeline != 0 && d.RivalAt.Timeline == end.Timeline && d.RivalAt.LSN >= end.LSN
+		return end.LSN != 0 && d.RivalAt.Timeline == end.Timeline && d.RivalAt.LSN >= end.LSN
 	})
 }
 
@@ -140,7 +141,11 @@ func (in *Input) findLeaderEnd() lsn.Position {
 	if c == nil || in.Decree.Leader != "" {
 		c = in.newLeaderChange(Failover, "")
 	}
-	return lsn.Position{Timeline: c.Timeline, LSN: c.End}
+	end := lsn.Position{Timeline: c.Timeline, LSN: c.End}
+	if leader := in.nodeAt(c.Old); leader != nil {
+		end.LSN = max(end.LSN, leader.wroteOn(c.Timeline))
+	}
+	return end
 }
 
 // mayOldLeaderTargetRival reports whether n is the former leader, and may have begun its recovery with that target.

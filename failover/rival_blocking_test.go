@@ -314,6 +314,7 @@ func TestRivalThatIsDeclaredDeadInAWindowIsRemembered(t *testing.T) {
 	}{
 		"promoted":                      {true, 1000, true},
 		"control: not promoted":         {false, 1000, false},
+		"the proxies have restarted":    {true, 0, false},
 		"control: the leader came back": {true, 2000, false},
 	} {
 		in := newAgentInput()
