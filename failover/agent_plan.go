@@ -119,6 +119,7 @@ type agentRecord struct {
 	resumedAt     topology.Instant // see Node.Resumed
 	led           leadership       // see Node.agentLed
 	stopOrderedAt topology.Instant // see Node.stopOrderedAt
+	demotedAt     topology.Instant // when a request last had Demoted set
 
 	leaseUntil    topology.Instant // expiry of the latest lease that this proxy granted
 	leaseSequence int64            // the highest request number to which a lease was granted
@@ -133,12 +134,13 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
 	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
 	n.agentLed, n.stopOrderedAt = r.led, r.stopOrderedAt
+	n.demoted = r.demotedAt > n.Led // a health check can outlast the report, and an agent can fall silent
 	n.ForeignWAL = r.latest.ForeignWAL && (recent(r.heardAt) || recent(r.refusedAt))
 	switch {
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
 		n.InRecovery, n.stuckOnLock, n.wouldResume = r.latest.InRecovery, r.latest.StuckOnLock, r.latest.Resume
-		n.untouched, n.demoted, n.noCheckpointOn = r.latest.Untouched, r.latest.Demoted, r.latest.NoCheckpointOn
+		n.untouched, n.noCheckpointOn = r.latest.Untouched, r.latest.NoCheckpointOn
 		n.CanShutDown, n.ShutDownLSN, n.agentHeardAt = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN, r.heardAt
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

@@ -3,8 +3,11 @@ package failover
 import (
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // newReturnedLeaderInput has a leader that its agent's standby.signal has made a follower, and a follower that is down.
@@ -94,5 +97,17 @@ func TestAdviceForAReturnedLeaderWhoseWALIsUnknown(t *testing.T) {
 	in.setChange(Failover, Fence, "")
 	if s := in.planFailover(); !s.Blocked || !strings.HasPrefix(in.adviseOnBlockedStep(s), "to keep n1:5432 as the leader, unless it was restored") {
 		t.Errorf("%+v: %s", s, in.adviseOnBlockedStep(s))
+	}
+}
+
+func TestDemotionLastsUntilTheServerLeads(t *testing.T) {
+	var r agentRecord
+	r.recordRequest(agentproto.Request{Sequence: 1, Demoted: true}, 10, time.Second)
+	r.recordRequest(agentproto.Request{Sequence: 2}, 20, time.Second)
+	for led, want := range map[topology.Instant]bool{5: true, 15: false} {
+		n := Node{Led: led}
+		if r.describeAgent(&n, topology.Instant(time.Hour), time.Second); n.demoted != want {
+			t.Errorf("last led at %d: demoted = %v", led, n.demoted)
+		}
 	}
 }

@@ -134,7 +134,7 @@ type Node struct {
 	Guarded       bool             // the agent last reported that the server is a leader that would restart as a follower
 	WasRival      bool             // the agent last reported that the server has accepted writes beside the leader
 	InRecovery    bool             // the agent reports that the server runs as a follower
-	demoted       bool             // see agentproto.Request.Demoted
+	demoted       bool             // its agent has reported agentproto.Request.Demoted since the server last led
 	stuckOnLock   bool             // see agentproto.Request.StuckOnLock
 	CanShutDown   bool             // the agent can shut the server down for a switchover
 	ForeignWAL    bool             // the agent reports that the archive has WAL that the leader did not write
