@@ -204,7 +204,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case s.refused && hasLeader:
 		return rejoin, "the latest rejoin was refused or has failed"
 	case s.refused: // it could follow a newer timeline from the archive, and remove its own WAL
-		return needPerson, "the server may have commits that the last leader lacked, and a start can discard them: copy its data directory before you start it yourself"
+		return needPerson, "the server may have commits that the last leader lacked, and a start can discard them, or a rejoin has found a volume missing: mount all its volumes and copy its data directory before you start it yourself"
 	case hasLeader && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
 		return startServer, "it could not be rejoined"
 	case hasLeader && s.startFailed && s.justCopied && s.server.timeline == s.order.Timeline:

@@ -147,8 +147,10 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	if command == "" || command == "(disabled)" {
 		return fmt.Errorf("the server uses no %s", setting)
 	}
+	env := h.Env
 	if setting == "archive_command" {
-		if err := h.checkCanArchiveWith(command, h.Env); err != nil {
+		env = hideOwnVariables(env, listVariables(command)...)
+		if err := h.checkCanArchiveWith(command, env); err != nil {
 			return err
 		}
 	}
@@ -157,7 +159,7 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	}
 	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
 	// In asynchronous mode, pgBackRest accepts only files in the data directory.
-	env := slices.Concat([]string{"PGDATA=" + h.data}, h.Env, []string{"PGBACKREST_ARCHIVE_ASYNC=n"})
+	env = slices.Concat([]string{"PGDATA=" + h.data}, env, []string{"PGBACKREST_ARCHIVE_ASYNC=n"})
 	umask := "077" // as in the server
 	if FileMode(h.data)&0o040 != 0 {
 		umask = "027"

@@ -71,21 +71,21 @@ func (j *job) refuseMixedWAL(err error) error {
 	return cannotRewind(err)
 }
 
-// refusedFile records ErrRefused until the server has rejoined. It is empty after recordUncheckedPrimary alone.
+// refusedFile records ErrRefused until the server has rejoined. It is empty after recordNeedForRejoin alone.
 const refusedFile = OwnFilePrefix + "refused"
 
 func (j *job) recordRefusal(err error) error {
 	return errors.Join(err, j.writeFile(j.path(refusedFile), []byte(err.Error()+"\n")))
 }
 
-// recordUncheckedPrimary keeps an agent from taking a primary for a follower, once the rejoin has given it standby.signal.
-// A restored copy can stream by chance, and then skips the WAL in place of which it has its own.
-func (j *job) recordUncheckedPrimary() error {
+// recordNeedForRejoin keeps an agent from merely starting the server. A primary passes for a follower once the rejoin has
+// given it standby.signal. A restored copy can then stream by chance, and skips the WAL in place of which it has its own.
+func (j *job) recordNeedForRejoin() error {
 	return j.writeFile(j.path(refusedFile), ReadOwnFile(j.data, refusedFile))
 }
 
 // WasRefused reports whether, since the server was last started, a rejoin has ended with ErrRefused, or has
-// failed on a primary that no agent knows of.
+// failed on a primary that no agent knows of, or for a missing volume.
 func WasRefused(data string) bool {
 	refusal, err := os.Stat(filepath.Join(data, refusedFile))
 	if err != nil {

@@ -34,13 +34,27 @@ var clientVariables = []string{
 	"PGPORT", "PGDATESTYLE", "PGCLIENTENCODING", "PGAPPNAME", "PGHOSTADDR", "PGOPTIONS", "PGSERVICE", "PGTARGETSESSIONATTRS",
 }
 
-// hideOwnVariables keeps these variables of this process from a server that is known to have run without them.
-func (h *localServer) hideOwnVariables(names ...string) {
+// hideOwnVariables returns the server's variables, and an entry that hides this process's value for each of the
+// names that the server is known to lack. See runProgramWithEnv.
+func hideOwnVariables(serverEnv []string, names ...string) []string {
+	env := slices.Clone(serverEnv)
 	for _, name := range names {
-		if len(h.Env) > 0 && !hasVariable(h.Env, name) && !slices.Contains(h.Env, name) {
-			h.Env = append(slices.Clone(h.Env), name) // see runProgramWithEnv
+		if len(serverEnv) > 0 && !hasVariable(serverEnv, name) {
+			env = append(env, name)
 		}
 	}
+	return env
+}
+
+// listVariables returns the variables that a command names, and for which this process and the server need the
+// same value. Quotes and defaults do not matter.
+func listVariables(command string) (names []string) {
+	for _, m := range anyUse.FindAllStringSubmatch(command, -1) {
+		if m[1] != "PATH" && !slices.Contains(alwaysSet, m[1]) {
+			names = append(names, m[1])
+		}
+	}
+	return names
 }
 
 func hasVariable(env []string, name string) bool {
@@ -66,10 +80,12 @@ func findUnsetVariable(command string, env []string) string {
 	if readsFile.MatchString(command) {
 		return ""
 	}
-	env = slices.Concat(env, os.Environ())
+	isSet := func(name string) bool {
+		return hasVariable(env, name) || hasVariable(os.Environ(), name) && !slices.Contains(env, name)
+	}
 	for _, m := range requiredUse.FindAllStringSubmatch(findExpandedText(command), -1) {
 		name := m[1] + m[2]
-		if name != "" && !slices.Contains(alwaysSet, name) && !hasVariable(env, name) && !isAssignedIn(command, name) {
+		if name != "" && !slices.Contains(alwaysSet, name) && !isSet(name) && !isAssignedIn(command, name) {
 			return name
 		}
 	}
@@ -103,21 +119,24 @@ func findExpandedText(command string) string {
 // checkVariables fails if the command in a setting uses a variable that neither env nor this process has.
 func checkVariables(setting, command string, env []string) error {
 	if name := findUnsetVariable(command, env); name != "" {
-		return fmt.Errorf("%s uses the variable %s: set it for lsnproxy too, or write ${%[2]s:-} if it is optional", setting, name)
+		return fmt.Errorf("%s uses the variable %s: set it for the server and for lsnproxy, or write ${%[2]s:-} if it is optional", setting, name)
 	}
 	return nil
 }
 
-// checkSharesVariables fails if this process lacks the server's value of a variable that archive_command names, or would
-// give the server another name. After a reboot, only its own variables are known. Quotes and defaults do not matter.
+// checkSharesVariables fails if this process and the server differ in a variable that archive_command names, or if it
+// would give the server another name. After a reboot, only its own variables are known.
 func checkSharesVariables(command string, serverEnv []string) error {
-	differs := func(name string) bool { return !slices.Contains(serverEnv, name+"="+os.Getenv(name)) }
-	for _, m := range anyUse.FindAllStringSubmatch(command, -1) {
-		if name := m[1]; hasVariable(serverEnv, name) && differs(name) && name != "PATH" && !slices.Contains(alwaysSet, name) {
-			return fmt.Errorf("archive_command uses the server's variable %s: give lsnproxy the same value", name)
+	differs := func(name string) bool {
+		own := os.Getenv(name)
+		return len(serverEnv) > 0 && (own != "" || hasVariable(serverEnv, name)) && !slices.Contains(serverEnv, name+"="+own)
+	}
+	for _, name := range listVariables(command) {
+		if differs(name) {
+			return fmt.Errorf("archive_command uses the variable %s, which must be the same for the server and for lsnproxy", name)
 		}
 	}
-	if len(serverEnv) > 0 && os.Getenv("PGAPPNAME") != "" && differs("PGAPPNAME") {
+	if os.Getenv("PGAPPNAME") != "" && differs("PGAPPNAME") {
 		return errors.New("PGAPPNAME is not the server's, and would rename it as a standby: remove that variable for lsnproxy")
 	}
 	return nil

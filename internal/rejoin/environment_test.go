@@ -43,10 +43,12 @@ func TestStartGivesTheServerNoNewPassword(t *testing.T) {
 func TestCheckSharesVariables(t *testing.T) {
 	t.Setenv("BOTH", "1")
 	t.Setenv("MOVED", "old")
+	t.Setenv("ONLY_OURS", "1")
 	t.Setenv("PGAPPNAME", "")
 	for command, fails := range map[string]bool{
 		`sh -c 'cp %p $SERVER/%f'`:        true,
 		`cp %p $MOVED/%f`:                 true,
+		`cp %p ${ONLY_OURS:-/tmp}/%f`:     true,
 		`PATH=$PATH:/opt push %p`:         false,
 		`cp %p ${SERVER:-/tmp}/%f`:        true,
 		`sh -c 'cp $PGDATA/%p $BOTH/$NO'`: false,
@@ -64,6 +66,7 @@ func TestCheckSharesVariables(t *testing.T) {
 }
 
 func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
+	t.Setenv("ONLY_OURS", "1")
 	s := newTestServer(t, pgcluster.Options{})
 	for _, c := range []struct {
 		command string
@@ -74,6 +77,9 @@ func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 		{"true $NOT_SET | true", []string{"OTHER=1"}, false}, // the server may have been started without it
 		{"true $NOT_SET", []string{"NOT_SET="}, true},
 		{"true ${NOT_SET:-default}", nil, true},
+		{"test ${ONLY_OURS:-default} = default", []string{"OTHER=1"}, true},
+		{"true $ONLY_OURS", []string{"OTHER=1"}, false},
+		{"true $ONLY_OURS", nil, true},
 		{"true %p /archive/%p", nil, false},
 		{"true $PGDATA/%p", nil, true},
 		{"true %p $PGDATA/%p /archive/%f", nil, true},

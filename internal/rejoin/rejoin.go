@@ -151,7 +151,7 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 		if err := h.checkKeepsVolumes(ctx); err != nil {
 			return err
 		}
-		h.hideOwnVariables("PGPASSWORD") // it would take precedence over the password file
+		h.Env = hideOwnVariables(h.Env, "PGPASSWORD") // it would take precedence over the password file
 		return h.startServer(ctx, options)
 	})
 }
@@ -293,6 +293,9 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	mayReplace := r.MayDiscard == nil || h.interruptedRewind // only an operator knows whether the files are lost
 	if missingFiles != nil && !(mayReplace && errors.Is(missingFiles, ErrMissingVolume)) {
 		j.close()
+		if errors.Is(missingFiles, ErrMissingVolume) { // a start would replay WAL into the empty directory, and hide that
+			missingFiles = errors.Join(missingFiles, j.recordNeedForRejoin())
+		}
 		return nil, missingFiles
 	}
 	// With a new slot, a running follower would overwrite its last WAL segment before that is compared.
@@ -363,7 +366,7 @@ func (j *job) run(ctx context.Context) error {
 		return err
 	}
 	if j.wasLeader && !hasAgentsGuard {
-		if err := j.recordUncheckedPrimary(); err != nil {
+		if err := j.recordNeedForRejoin(); err != nil {
 			return err
 		}
 	}

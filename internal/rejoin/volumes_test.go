@@ -27,6 +27,9 @@ func TestEmptyTablespaceIsLeftToAnOperator(t *testing.T) {
 			t.Errorf("without the volume: %v", err)
 		}
 	}
+	if !WasRefused(r.Data) {
+		t.Error("an agent would start the server")
+	}
 	r.MayDiscard = nil
 	must(t, r.Run(soon(t)))
 	if _, err := os.Stat(s.path(query(t, s.leader, "SELECT pg_relation_filepath('spacious')"))); err != nil {
