@@ -142,11 +142,13 @@ func checkSharesVariables(command string, serverEnv []string) error {
 	return nil
 }
 
-// warnOfUnsetVariables only warns, because commits may wait for the server.
-func (h *localServer) warnOfUnsetVariables(ctx context.Context) {
-	for _, setting := range []string{"archive_command", "restore_command"} {
-		command, _ := h.readCommand(ctx, setting) // the start reports that
-		if err := checkVariables(setting, command, h.Env); err != nil {
+// prepareEnvironment sets Env for a start of the server. It only warns of an unset variable, because commits may wait for the server.
+func (h *localServer) prepareEnvironment(ctx context.Context) {
+	archive, _ := h.readCommand(ctx, "archive_command") // the start reports these errors
+	restore, _ := h.readCommand(ctx, "restore_command")
+	h.Env = hideOwnVariables(h.Env, append(listVariables(archive), clientVariables...)...)
+	for _, err := range []error{checkVariables("archive_command", archive, h.Env), checkVariables("restore_command", restore, h.Env)} {
+		if err != nil {
 			h.Log.Warn("the server starts without a variable; if it needs that, restart it from its service", "why", err)
 		}
 	}

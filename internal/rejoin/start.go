@@ -85,9 +85,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	if err := h.killOrphans(ctx); err != nil {
 		return err
 	}
-	command, _ := h.readCommand(ctx, "archive_command") // the start reports that
-	h.Env = hideOwnVariables(h.Env, append(listVariables(command), clientVariables...)...)
-	h.warnOfUnsetVariables(ctx)
+	h.prepareEnvironment(ctx)
 	if options == "" {
 		options = shellQuote(h.options)
 	}
