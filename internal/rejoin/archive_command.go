@@ -147,10 +147,8 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	if command == "" || command == "(disabled)" {
 		return fmt.Errorf("the server uses no %s", setting)
 	}
-	env := h.Env
 	if setting == "archive_command" {
-		env = hideOwnVariables(env, listVariables(command)...)
-		if err := h.checkCanArchiveWith(command, env); err != nil {
+		if err := h.checkCanArchiveWith(command, h.serverEnvironment()); err != nil {
 			return err
 		}
 	}
@@ -158,13 +156,15 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 		return err
 	}
 	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
-	// In asynchronous mode, pgBackRest accepts only files in the data directory.
-	env = slices.Concat([]string{"PGDATA=" + h.data}, env, []string{"PGBACKREST_ARCHIVE_ASYNC=n"})
+	extra := []string{"PGBACKREST_ARCHIVE_ASYNC=n"} // in asynchronous mode, pgBackRest accepts only files in the data directory
+	if !hasVariable(h.Env, "PGDATA") {
+		extra = append(extra, "PGDATA="+h.data)
+	}
 	umask := "077" // as in the server
 	if FileMode(h.data)&0o040 != 0 {
 		umask = "027"
 	}
-	if _, err := h.runProgramWithEnv(ctx, env, "/bin/sh", "-c", "umask "+umask+"; cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
+	if err := h.runAsServer(ctx, extra, "/bin/sh", "-c", "umask "+umask+"; cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
 		return fmt.Errorf("%s for %s: %w", setting, name, err)
 	}
 	return nil

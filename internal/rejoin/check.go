@@ -72,7 +72,7 @@ func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 	if strings.Contains(command, "standby.signal") {
 		return errors.New("archive_command must not depend on standby.signal, which the agent keeps on the leader too")
 	}
-	return cmp.Or(err, checkSharesVariables(command, h.Env), h.checkCanArchiveWith(command, nil)) // after a reboot, the server's variables are unknown
+	return cmp.Or(err, checkSharesVariables(command, h.Env), h.checkCanArchiveWith(command, os.Environ())) // after a reboot, the server's variables are unknown
 }
 
 var plainFirstWord = regexp.MustCompile(`^\s*([\w./][\w./-]*)(?:[\s<>&]|$)`)
@@ -85,7 +85,7 @@ func (h *localServer) checkRecoveryEndCommand(ctx context.Context) error {
 		return err
 	}
 	const find = `cd "$1" && found=$(command -v "$2") && case $found in */*) test -f "$found" && test -x "$found";; esac`
-	if _, err := h.runProgramWithEnv(ctx, h.Env, "/bin/sh", "-c", find, "sh", h.data, m[1]); err != nil {
+	if err := h.runAsServer(ctx, nil, "/bin/sh", "-c", find, "sh", h.data, m[1]); err != nil {
 		return fmt.Errorf("recovery_end_command cannot run %s, so a promotion would stop the server", m[1])
 	}
 	return nil

@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
-// A service manager can give the server variables that an operator's shell or the agent lacks. An
-// archive_command may succeed without them, and write to another place.
+// A service manager can give the server other variables than an operator's shell or the agent has. With one
+// more or less, an archive_command may still succeed, and write to another place.
 
 // inheritEnvironment sets a nil Env to the running server's variables.
 func (h *localServer) inheritEnvironment() {
@@ -22,25 +22,36 @@ func (h *localServer) inheritEnvironment() {
 	}
 }
 
-// dropInheritedPassword is for a server whose primary_conninfo was tested with this process's variables. Another
-// PGPASSWORD would take precedence over its password file.
-func (h *localServer) dropInheritedPassword() {
-	h.Env = slices.DeleteFunc(slices.Clone(h.Env), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
+// serverEnvironment returns the variables that the server and its commands run with.
+func (h *localServer) serverEnvironment() []string {
+	if len(h.Env) == 0 {
+		return os.Environ()
+	}
+	return h.Env
 }
 
-// clientVariables are meant for this process's connections. A server would take them as its settings, or apply them to its
-// primary_conninfo. Those for passwords and TLS are missing, because that connection was tested with them.
-var clientVariables = []string{
-	"PGPORT", "PGDATESTYLE", "PGCLIENTENCODING", "PGAPPNAME", "PGHOSTADDR", "PGOPTIONS", "PGSERVICE", "PGTARGETSESSIONATTRS",
+// runAsServer runs a program with the server's variables and extra. It gets this process's only if the server's are unknown.
+func (h *localServer) runAsServer(ctx context.Context, extra []string, program string, args ...string) error {
+	cmd := h.buildCommand(program, args...)
+	if len(h.Env) > 0 {
+		cmd.Env = slices.Clone(h.Env)
+	}
+	_, err := h.runCommand(ctx, cmd, extra, program)
+	return err
 }
 
-// hideOwnVariables returns the server's variables, and an entry that hides this process's value for each of the
-// names that the server is known to lack. See runProgramWithEnv.
-func hideOwnVariables(serverEnv []string, names ...string) []string {
-	env := slices.Clone(serverEnv)
-	for _, name := range names {
-		if len(serverEnv) > 0 && !hasVariable(serverEnv, name) {
-			env = append(env, name)
+var loginVariable = regexp.MustCompile(`^(?:PG(?:PASS|SSL|GSS|KRB|CHANNELBINDING)|KRB5)`)
+
+// addLoginVariables returns the server's variables, with those of this process for passwords and TLS that it lacks. Its new
+// primary_conninfo was tested with them. The server's PGPASSWORD is dropped, because it would override a password file.
+func addLoginVariables(serverEnv, own []string) []string {
+	if len(serverEnv) == 0 {
+		return serverEnv
+	}
+	env := slices.DeleteFunc(slices.Clone(serverEnv), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
+	for _, variable := range own {
+		if name, _, _ := strings.Cut(variable, "="); loginVariable.MatchString(name) && !hasVariable(env, name) {
+			env = append(env, variable)
 		}
 	}
 	return env
@@ -50,7 +61,7 @@ func hideOwnVariables(serverEnv []string, names ...string) []string {
 // same value. Quotes and defaults do not matter.
 func listVariables(command string) (names []string) {
 	for _, m := range anyUse.FindAllStringSubmatch(command, -1) {
-		if m[1] != "PATH" && !slices.Contains(alwaysSet, m[1]) {
+		if !slices.Contains(alwaysSet, m[1]) {
 			names = append(names, m[1])
 		}
 	}
@@ -72,20 +83,17 @@ var (
 )
 
 // alwaysSet holds the variables that the shell or pg_ctl sets.
-var alwaysSet = []string{"PGDATA", "PWD", "PPID", "IFS", "RANDOM", "HOSTNAME", "UID", "EUID", "BASHPID"}
+var alwaysSet = []string{"PGDATA", "PATH", "PWD", "PPID", "IFS", "RANDOM", "HOSTNAME", "UID", "EUID", "BASHPID"}
 
 // findUnsetVariable returns a variable that the shell command uses without a default, and that neither the
-// command, env nor this process sets. The result is "" if there is none, or the command may read it from a file.
+// command nor env sets. The result is "" if there is none, or the command may read it from a file.
 func findUnsetVariable(command string, env []string) string {
 	if readsFile.MatchString(command) {
 		return ""
 	}
-	isSet := func(name string) bool {
-		return hasVariable(env, name) || hasVariable(os.Environ(), name) && !slices.Contains(env, name)
-	}
 	for _, m := range requiredUse.FindAllStringSubmatch(findExpandedText(command), -1) {
 		name := m[1] + m[2]
-		if name != "" && !slices.Contains(alwaysSet, name) && !isSet(name) && !isAssignedIn(command, name) {
+		if name != "" && !slices.Contains(alwaysSet, name) && !hasVariable(env, name) && !isAssignedIn(command, name) {
 			return name
 		}
 	}
@@ -101,7 +109,7 @@ func isAssignedIn(command, name string) bool {
 	return compile(`(?:^|[^-\w])NAME:?=|\b(?:for|read)\s[^;&|]*?\bNAME\s*(?:in\b|[;&|<\s])`).MatchString(command)
 }
 
-// findExpandedText returns the parts of a command in which a shell expands this process's variables. Quotes
+// findExpandedText returns the parts of a command in which a shell expands the server's variables. Quotes
 // protect nothing from a nested shell, but envdir gives that shell other variables.
 func findExpandedText(command string) string {
 	var nested string
@@ -116,7 +124,7 @@ func findExpandedText(command string) string {
 	}) + nested
 }
 
-// checkVariables fails if the command in a setting uses a variable that neither env nor this process has.
+// checkVariables fails if the command in a setting uses a variable that env lacks.
 func checkVariables(setting, command string, env []string) error {
 	if name := findUnsetVariable(command, env); name != "" {
 		return fmt.Errorf("%s uses the variable %s: set it for the server and for lsnproxy, or write ${%[2]s:-} if it is optional", setting, name)
@@ -142,13 +150,11 @@ func checkSharesVariables(command string, serverEnv []string) error {
 	return nil
 }
 
-// prepareEnvironment sets Env for a start of the server. It only warns of an unset variable, because commits may wait for the server.
-func (h *localServer) prepareEnvironment(ctx context.Context) {
-	archive, _ := h.readCommand(ctx, "archive_command") // the start reports these errors
-	restore, _ := h.readCommand(ctx, "restore_command")
-	h.Env = hideOwnVariables(h.Env, append(listVariables(archive), clientVariables...)...)
-	for _, err := range []error{checkVariables("archive_command", archive, h.Env), checkVariables("restore_command", restore, h.Env)} {
-		if err != nil {
+// warnOfUnsetVariables is for a start of the server. It refuses nothing, because commits may wait for the server.
+func (h *localServer) warnOfUnsetVariables(ctx context.Context) {
+	for _, setting := range []string{"archive_command", "restore_command"} {
+		command, _ := h.readCommand(ctx, setting) // the start reports that error
+		if err := checkVariables(setting, command, h.serverEnvironment()); err != nil {
 			h.Log.Warn("the server starts without a variable; if it needs that, restart it from its service", "why", err)
 		}
 	}

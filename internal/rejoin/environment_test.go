@@ -1,6 +1,8 @@
 package rejoin
 
 import (
+	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -9,6 +11,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
+// newRejoinInShell returns a rejoin whose programs inherit this process's variables, as they do outside the tests.
+func (s *testServer) newRejoinInShell() *Rejoin {
+	r := s.newRejoin()
+	r.Command = func(program string, args ...string) *exec.Cmd {
+		cmd := s.node.Command(program, args...)
+		cmd.Env = append(os.Environ(), cmd.Env...)
+		return cmd
+	}
+	return r
+}
+
 func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	first := s.newRejoin()
@@ -16,20 +29,27 @@ func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	must(t, first.Run(soon(t)))
 	must(t, first.Start(soon(t), ""))
 	t.Setenv("BOTH", "shell")
+	t.Setenv("ONLY_THE_SHELL", "1")
+	t.Setenv("PGSSLCOMPRESSION", "0")
 	t.Setenv("PGPORT", "1")
 	t.Setenv("PGAPPNAME", "shell")
-	second := s.newRejoin()
+	second := s.newRejoinInShell()
 	must(t, second.Follow(soon(t), ""))
 	env := pgproc.ReadEnvironment(mustValue(second.findDataDir()).postmasterPID())
-	if !slices.Contains(env, "ONLY_THE_SERVER=1") || !slices.Contains(env, "BOTH=server") || slices.Contains(env, "PGPASSWORD=old") || hasVariable(env, "PGPORT") || hasVariable(env, "PGAPPNAME") {
-		t.Errorf("the server runs with %q", env)
+	for variable, want := range map[string]bool{
+		"ONLY_THE_SERVER=1": true, "BOTH=server": true, "PGSSLCOMPRESSION=0": true,
+		"PGPASSWORD=old": false, "PGPORT=1": false, "PGAPPNAME=shell": false, "ONLY_THE_SHELL=1": false,
+	} {
+		if slices.Contains(env, variable) != want {
+			t.Errorf("%s: want %v; the server runs with %q", variable, want, env)
+		}
 	}
 }
 
 func TestStartGivesTheServerNoNewPassword(t *testing.T) {
 	for _, own := range []string{"OTHER=1", "PGPASSWORD=server"} {
 		s := newTestServer(t, pgcluster.Options{})
-		r := s.newRejoin()
+		r := s.newRejoinInShell()
 		r.Env = []string{own}
 		must(t, r.Run(soon(t)))
 		t.Setenv("PGPASSWORD", "agent")
@@ -80,13 +100,15 @@ func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 		{"test ${ONLY_OURS:-default} = default", []string{"OTHER=1"}, true},
 		{"true $ONLY_OURS", []string{"OTHER=1"}, false},
 		{"true $ONLY_OURS", nil, true},
+		{"printenv ONLY_OURS", []string{"OTHER=1"}, false}, // as a script or a backup tool reads it
+		{"printenv ONLY_OURS", nil, true},
 		{"true %p /archive/%p", nil, false},
 		{"true $PGDATA/%p", nil, true},
 		{"true %p $PGDATA/%p /archive/%f", nil, true},
 		{"(while test -e PG_VERSION; do sleep 0.1; done &)", nil, true}, // the job ends with the test
 	} {
 		s.appendLines("postgresql.auto.conf", "archive_mode = on", "archive_command = '"+c.command+"'")
-		r := s.newRejoin()
+		r := s.newRejoinInShell()
 		r.Env = c.env
 		if err := mustValue(r.locateServer(soon(t))).runArchiveCommand(soon(t), "archive_command", s.path("file"), "file"); (err == nil) != c.runs {
 			t.Errorf("%s with %q: %v", c.command, c.env, err)

@@ -38,9 +38,12 @@ func (r *Rejoin) runProgram(ctx context.Context, program string, args ...string)
 	return out.combined, err
 }
 
-// runProgramWithEnv runs a PostgreSQL program with additional environment variables; a name without "=" removes one. The program is
-// killed if this process dies, because it could otherwise wait forever for an unresponsive server.
+// runProgramWithEnv runs a PostgreSQL program with additional environment variables.
 func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program string, args ...string) (programOutput, error) {
+	return r.runCommand(ctx, r.buildCommand(program, args...), env, program)
+}
+
+func (r *Rejoin) buildCommand(program string, args ...string) *exec.Cmd {
 	path := program
 	if r.Bin != "" && !filepath.IsAbs(program) {
 		path = filepath.Join(r.Bin, program)
@@ -50,11 +53,17 @@ func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program st
 		command = exec.Command
 	}
 	cmd := command(path, args...)
-	cmd.Args[0] = cmd.Path // pg_ctl would look for itself in the PATH of env
+	cmd.Args[0] = cmd.Path // pg_ctl would look for itself in the server's PATH
+	return cmd
+}
+
+// runCommand runs a command with additional environment variables. The program is killed if this process
+// dies, because it could otherwise wait forever for an unresponsive server.
+func (r *Rejoin) runCommand(ctx context.Context, cmd *exec.Cmd, env []string, program string) (programOutput, error) {
 	// A server must not send its own state to the caller's systemd unit.
 	cmd.Env = slices.DeleteFunc(append(cmd.Environ(), env...), func(variable string) bool {
 		name, _, _ := strings.Cut(variable, "=")
-		return name == "NOTIFY_SOCKET" || strings.HasPrefix(name, "WATCHDOG_") || slices.Contains(env, name)
+		return name == "NOTIFY_SOCKET" || strings.HasPrefix(name, "WATCHDOG_")
 	})
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr

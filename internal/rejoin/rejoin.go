@@ -72,8 +72,8 @@ type Rejoin struct {
 	// Progress, if not nil, is called about once a second during a copy, with sizes in bytes.
 	Progress func(copied, total uint64)
 
-	// Env holds environment variables for the server and for its archive_command and restore_command.
-	// If it is nil, a rejoin sets it from the running server.
+	// Env holds all environment variables of the server and of its archive_command and restore_command.
+	// If it is nil, a rejoin sets it from the running server. If it stays empty, they get this process's.
 	Env []string
 
 	// LockWait is how long to wait for another lsnproxy process that works on the data directory.
@@ -110,7 +110,7 @@ func (j *job) follow(ctx context.Context, options string) error {
 	if err := j.run(ctx); err != nil {
 		return err
 	}
-	j.dropInheritedPassword()
+	j.Env = addLoginVariables(j.Env, os.Environ())
 	err := j.startAndAwaitStreaming(ctx, options)
 	if !errors.Is(err, errWALRemoved) || j.copied {
 		return err
@@ -151,7 +151,6 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 		if err := h.checkKeepsVolumes(ctx); err != nil {
 			return err
 		}
-		h.Env = hideOwnVariables(h.Env, "PGPASSWORD") // it would take precedence over the password file
 		return h.startServer(ctx, options)
 	})
 }
