@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
@@ -67,4 +68,16 @@ func TestFollowersStandbySignalIsPutBack(t *testing.T) {
 	data := s.nodes[1].DataDir()
 	must(t, os.Remove(filepath.Join(data, guardFile)))
 	eventually(t, "the file is back", func() bool { return readServerState(data).hasStandbySignal })
+}
+
+func TestFenceUndoesATouchUnlessTheOperatorStopsTheServer(t *testing.T) {
+	for _, toldToStop := range []bool{false, true} {
+		r := (&agent{Options: Options{Data: t.TempDir(), Log: slog.New(slog.DiscardHandler)}}).newRepairer()
+		s := &r.situation
+		s.server.writable, s.signal.requested, s.toldToStop = true, true, toldToStop
+		must(t, r.carryOut(t.Context(), stopLeader, "its lease has not returned"))
+		if s.signal.requested != toldToStop {
+			t.Errorf("told to stop: %v; the touch still counts: %v", toldToStop, s.signal.requested)
+		}
+	}
 }
