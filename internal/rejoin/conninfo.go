@@ -23,14 +23,18 @@ func (s *leaderConn) runClientProgram(ctx context.Context, program, conninfoFlag
 	if password := s.conn.Config().Password; password != "" {
 		env = append(env, "PGPASSWORD="+password)
 	}
-	c := s.info.Without("password", "application_name")
+	c := withNetworkTimeouts(s.info.Without("password", "application_name"))
+	out, err := s.runProgramWithEnv(ctx, env, program, append(args, conninfoFlag+"="+c.String())...)
+	return out.combined, err
+}
+
+func withNetworkTimeouts(c pgops.Conninfo) pgops.Conninfo {
 	for _, k := range networkTimeouts {
 		if c.Get(k.Name) == "" {
 			c = append(c, k)
 		}
 	}
-	out, err := s.runProgramWithEnv(ctx, env, program, append(args, conninfoFlag+"="+c.String())...)
-	return out.combined, err
+	return c
 }
 
 // ErrConninfo means that PostgreSQL's programs cannot use a connection string that works with pgx.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
@@ -40,9 +41,30 @@ func (h *localServer) runAsServer(ctx context.Context, extra []string, program s
 	return err
 }
 
-var loginVariable = regexp.MustCompile(`^(?:PG(?:PASS|SSL|GSS|KRB|CHANNELBINDING)|KRB5)`)
+// prepareLogin changes the server's variables only if its new primary_conninfo does not work with them, because
+// its subscriptions and foreign servers use them too.
+func (j *job) prepareLogin(ctx context.Context) {
+	if env := addLoginVariables(j.Env, os.Environ()); !slices.Equal(env, j.Env) && !j.canLogInAsServer(ctx) {
+		j.Env = env
+	}
+}
 
-// addLoginVariables returns the server's variables, with those of this process for passwords and TLS that it lacks. Its new
+func (j *job) canLogInAsServer(ctx context.Context) bool {
+	if j.upstream.Get("sslpassword") != "" {
+		return false // it would appear in the list of processes
+	}
+	var extra []string
+	if password := j.upstream.Get("password"); password != "" {
+		extra = []string{"PGPASSWORD=" + password}
+	}
+	c := append(j.upstream.Without("password", "application_name", "replication"), pgops.Keyword{Name: "replication", Value: "true"})
+	return j.runAsServer(ctx, extra, "psql", "--no-psqlrc", "--no-password", "--file="+os.DevNull, "--dbname="+withNetworkTimeouts(c).String()) == nil
+}
+
+// loginVariable matches the variables with which libpq finds passwords, certificates and services.
+var loginVariable = regexp.MustCompile(`^(?:PG(?:PASS|SSL|GSS|KRB|CHANNELBINDING|SERVICE|SYSCONFDIR)|KRB5|SSL_CERT_|HOME$)`)
+
+// addLoginVariables returns the server's variables, with those of this process for a login that it lacks. Its new
 // primary_conninfo was tested with them. The server's PGPASSWORD is dropped, because it would override a password file.
 func addLoginVariables(serverEnv, own []string) []string {
 	if len(serverEnv) == 0 {
@@ -56,6 +78,8 @@ func addLoginVariables(serverEnv, own []string) []string {
 	}
 	return env
 }
+
+var anyUse = regexp.MustCompile(`\$\{?([A-Za-z_]\w*)`)
 
 // listVariables returns the variables that a command names, and for which this process and the server need the
 // same value. Quotes and defaults do not matter.
@@ -72,58 +96,6 @@ func hasVariable(env []string, name string) bool {
 	return slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, name+"=") })
 }
 
-var (
-	// quotedText also matches an escaped character, which begins no quotation.
-	quotedText  = regexp.MustCompile(`\\.|'[^']*'|"(?:\\.|[^"\\])*"`)
-	nestedShell = regexp.MustCompile(`\b(?:a|ba|da|k|z)?sh\s[^'";&|]*-\w*c\s`)
-	// requiredUse matches an escaped character, or a variable that has no default.
-	requiredUse = regexp.MustCompile(`\\.|\$([A-Za-z_]\w*)|\$\{#?([A-Za-z_]\w*)(?:[}%#/^,]|:[^-=+?])`)
-	anyUse      = regexp.MustCompile(`\$\{?([A-Za-z_]\w*)`)
-	readsFile   = regexp.MustCompile(`(?:^|[;&|({'"])\s*(?:(?:\.|source|eval)\s|export\s+["$\x60])`)
-)
-
-// alwaysSet holds the variables that the shell or pg_ctl sets.
-var alwaysSet = []string{"PGDATA", "PATH", "PWD", "PPID", "IFS", "RANDOM", "HOSTNAME", "UID", "EUID", "BASHPID"}
-
-// findUnsetVariable returns a variable that the shell command uses without a default, and that neither the
-// command nor env sets. The result is "" if there is none, or the command may read it from a file.
-func findUnsetVariable(command string, env []string) string {
-	if readsFile.MatchString(command) {
-		return ""
-	}
-	for _, m := range requiredUse.FindAllStringSubmatch(findExpandedText(command), -1) {
-		name := m[1] + m[2]
-		if name != "" && !slices.Contains(alwaysSet, name) && !hasVariable(env, name) && !isAssignedIn(command, name) {
-			return name
-		}
-	}
-	return ""
-}
-
-// isAssignedIn reports whether the command gives the variable a value other than its own.
-func isAssignedIn(command, name string) bool {
-	compile := func(pattern string) *regexp.Regexp {
-		return regexp.MustCompile(strings.ReplaceAll(pattern, "NAME", name))
-	}
-	command = compile(`\bNAME=[^\s;&|]*?\$(?:NAME\b|\{NAME[}%#/])`).ReplaceAllString(command, " ")
-	return compile(`(?:^|[^-\w])NAME:?=|\b(?:for|read)\s[^;&|]*?\bNAME\s*(?:in\b|[;&|<\s])`).MatchString(command)
-}
-
-// findExpandedText returns the parts of a command in which a shell expands the server's variables. Quotes
-// protect nothing from a nested shell, but envdir gives that shell other variables.
-func findExpandedText(command string) string {
-	var nested string
-	if at := nestedShell.FindStringIndex(command); at != nil && !strings.Contains(command[:at[0]], "envdir") {
-		command, nested = command[:at[1]], strings.ReplaceAll(command[at[1]:], `\`, " ")
-	}
-	return quotedText.ReplaceAllStringFunc(command, func(text string) string {
-		if text[0] == '\'' {
-			return " "
-		}
-		return text
-	}) + nested
-}
-
 // checkVariables fails if the command in a setting uses a variable that env lacks.
 func checkVariables(setting, command string, env []string) error {
 	if name := findUnsetVariable(command, env); name != "" {
@@ -132,22 +104,38 @@ func checkVariables(setting, command string, env []string) error {
 	return nil
 }
 
-// checkSharesVariables fails if this process and the server differ in a variable that archive_command names, or if it
-// would give the server another name. After a reboot, only its own variables are known.
+// checkSharesVariables fails if this process and the server differ in a variable that archive_command names, or
+// that gives the server its name. After a reboot, only this process's variables are known.
 func checkSharesVariables(command string, serverEnv []string) error {
-	differs := func(name string) bool {
-		own := os.Getenv(name)
-		return len(serverEnv) > 0 && (own != "" || hasVariable(serverEnv, name)) && !slices.Contains(serverEnv, name+"="+own)
-	}
 	for _, name := range listVariables(command) {
-		if differs(name) {
+		if differsFromServer(name, serverEnv) {
 			return fmt.Errorf("archive_command uses the variable %s, which must be the same for the server and for lsnproxy", name)
 		}
 	}
-	if os.Getenv("PGAPPNAME") != "" && differs("PGAPPNAME") {
-		return errors.New("PGAPPNAME is not the server's, and would rename it as a standby: remove that variable for lsnproxy")
+	if differsFromServer("PGAPPNAME", serverEnv) {
+		return errors.New("PGAPPNAME must be the same for the server and for lsnproxy, or a reboot renames the standby")
 	}
 	return nil
+}
+
+func differsFromServer(name string, serverEnv []string) bool {
+	own := os.Getenv(name)
+	return len(serverEnv) > 0 && (own != "" || hasVariable(serverEnv, name)) && !slices.Contains(serverEnv, name+"="+own)
+}
+
+// checkKeepsPort fails if a start with this process's variables would move the running server to another port.
+func (h *localServer) checkKeepsPort(ctx context.Context) error {
+	const portLine = 3
+	lock, _ := os.ReadFile(h.path("postmaster.pid")) // missing if the server is stopped
+	lines := strings.Split(string(lock), "\n")
+	if len(lines) <= portLine || !differsFromServer("PGPORT", h.Env) {
+		return nil
+	}
+	port, err := h.readSetting(ctx, "port")
+	if err == nil && port != lines[portLine] {
+		return fmt.Errorf("PGPORT is not the same for the server and for lsnproxy, so a reboot moves it to port %s: set port in its configuration", port)
+	}
+	return err
 }
 
 // warnOfUnsetVariables is for a start of the server. It refuses nothing, because commits may wait for the server.

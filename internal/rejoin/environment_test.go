@@ -4,7 +4,6 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
@@ -30,19 +29,49 @@ func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 	must(t, first.Start(soon(t), ""))
 	t.Setenv("BOTH", "shell")
 	t.Setenv("ONLY_THE_SHELL", "1")
-	t.Setenv("PGSSLCOMPRESSION", "0")
+	t.Setenv("PGSSLCOMPRESSION", "0") // the login works without it
 	t.Setenv("PGPORT", "1")
 	t.Setenv("PGAPPNAME", "shell")
 	second := s.newRejoinInShell()
 	must(t, second.Follow(soon(t), ""))
 	env := pgproc.ReadEnvironment(mustValue(second.findDataDir()).postmasterPID())
 	for variable, want := range map[string]bool{
-		"ONLY_THE_SERVER=1": true, "BOTH=server": true, "PGSSLCOMPRESSION=0": true,
-		"PGPASSWORD=old": false, "PGPORT=1": false, "PGAPPNAME=shell": false, "ONLY_THE_SHELL=1": false,
+		"ONLY_THE_SERVER=1": true, "BOTH=server": true, "PGPASSWORD=old": true,
+		"PGSSLCOMPRESSION=0": false, "PGPORT=1": false, "PGAPPNAME=shell": false, "ONLY_THE_SHELL=1": false,
 	} {
 		if slices.Contains(env, variable) != want {
 			t.Errorf("%s: want %v; the server runs with %q", variable, want, env)
 		}
+	}
+}
+
+func TestServerGetsTheVariablesThatItsLoginNeeds(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	must(t, s.leader.WriteFile("services", []byte("[rewind]\nuser=postgres\n")))
+	r := s.newRejoinInShell()
+	must(t, r.Run(soon(t)))
+	s.appendLines("postgresql.auto.conf", "primary_conninfo = ''")
+	t.Setenv("PGSERVICEFILE", s.leader.DataDir()+"/services")
+	t.Setenv("ONLY_THE_SHELL", "1")
+	r.Source += "&service=rewind"
+	r.Env = []string{"PGPASSWORD=old"}
+	must(t, r.Follow(soon(t), ""))
+	env := pgproc.ReadEnvironment(mustValue(r.findDataDir()).postmasterPID())
+	if !hasVariable(env, "PGSERVICEFILE") || hasVariable(env, "PGPASSWORD") || hasVariable(env, "ONLY_THE_SHELL") {
+		t.Errorf("the server runs with %q", env)
+	}
+}
+
+func TestCheckKeepsPort(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	r.Env = []string{"PGPORT=1"}
+	must(t, r.Follow(soon(t), ""))
+	h := mustValue(r.locateServer(soon(t)))
+	must(t, h.checkKeepsPort(soon(t))) // the configuration sets the port
+	h.options = []string{"-p", "5432"}
+	if err := h.checkKeepsPort(soon(t)); err == nil {
+		t.Error("a start would move the server, and the check passes")
 	}
 }
 
@@ -76,6 +105,9 @@ func TestCheckSharesVariables(t *testing.T) {
 		if err := checkSharesVariables(command, []string{"SERVER=1", "BOTH=1", "PGDATA=1", "MOVED=new", "PATH=/"}); (err != nil) != fails {
 			t.Errorf("%s: %v", command, err)
 		}
+	}
+	if checkSharesVariables("", []string{"PGAPPNAME=db1"}) == nil {
+		t.Error("only the server has PGAPPNAME, and the check passes")
 	}
 	t.Setenv("PGAPPNAME", "db1")
 	for own, fails := range map[string]bool{"OTHER=1": true, "PGAPPNAME=db2": true, "PGAPPNAME=db1": false} {
@@ -114,45 +146,4 @@ func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 			t.Errorf("%s with %q: %v", c.command, c.env, err)
 		}
 	}
-}
-
-func TestFindUnsetVariable(t *testing.T) {
-	for command, want := range map[string]string{
-		"cp %p /archive/$NOT_SET/%f":                     "NOT_SET",
-		"$PATH $PGDATA ${NOT_SET}":                       "NOT_SET",
-		`echo "it's $lower" 'x'`:                         "lower",
-		`cp %p "$SET/$NOT_SET/%f"`:                       "NOT_SET",
-		`envdir e sh -c 'cp %p $DIR' \$X "\$Y" $1`:       "",
-		"set -a && . /etc/env && cp %p $DIR":             "",
-		"export $(cat /etc/env); cp %p $DIR":             "",
-		`bash -o pipefail -c 'gzip <%p >/a/$NOT_SET/%f'`: "NOT_SET",
-		`/bin/sh -ec "cp %p \$NOT_SET/%f"`:               "NOT_SET",
-		`sh -c '. /etc/env; cp %p $DIR'`:                 "",
-		`cp %p ${NOT_SET%/}/%f`:                          "NOT_SET",
-		`cp %p ${NOT_SET:0:4}/%f`:                        "NOT_SET",
-		`cp %p ${NOT_SET:?}/%f`:                          "",
-		`ssh -c aes128-ctr host 'cat >$DIR/%f' <%p`:      "",
-		`df | awk '{print $NF}'`:                         "",
-		`env NOT_SET="$NOT_SET/a" push %p`:               "NOT_SET",
-		`push --stanza=main $stanza`:                     "stanza",
-		`NOT_SET=${NOT_SET:-/a}; cp %p $NOT_SET`:         "",
-		"for d in /a /b; do cp %p $d; done":              "",
-		"read -r DIR </etc/dir; cp %p $DIR":              "",
-		"cp %p ${NOT_SET:-/archive}/%f":                  "",
-		"NOT_SET=/archive; cp %p $NOT_SET/":              "",
-		"cp %p /archive/%f.$$ $(hostname)":               "",
-	} {
-		if got := findUnsetVariable(command, []string{"SET="}); got != want {
-			t.Errorf("%s: %q", command, got)
-		}
-	}
-}
-
-func FuzzFindUnsetVariable(f *testing.F) {
-	f.Add(`for d in "$A" '$B' ${C}; do cp %p $d; done`)
-	f.Fuzz(func(t *testing.T, command string) {
-		if name := findUnsetVariable(command, nil); !strings.Contains(command, name) || name != "" && findUnsetVariable(command, []string{name + "="}) == name {
-			t.Errorf("found %q", name)
-		}
-	})
 }

@@ -110,7 +110,7 @@ func (j *job) follow(ctx context.Context, options string) error {
 	if err := j.run(ctx); err != nil {
 		return err
 	}
-	j.Env = addLoginVariables(j.Env, os.Environ())
+	j.prepareLogin(ctx)
 	err := j.startAndAwaitStreaming(ctx, options)
 	if !errors.Is(err, errWALRemoved) || j.copied {
 		return err
