@@ -130,7 +130,7 @@ func (in *Input) selectPromotionTarget() Step {
 		}
 	}
 	lost := bytesBehind(in.oldLeaderEndLSN(), source.Received)
-	if lost > in.MaxLost {
+	if lost > in.MaxLost && !in.wouldHaveRemainedLeader(in.nodeAt(c.Old)) { // what it has not flushed exists nowhere
 		return in.newBlockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", source.Address, lost, c.Old, in.MaxLost)
 	}
 	return in.planCatchUpAndChoice(candidates, source, lost)

@@ -29,6 +29,7 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	unflushed := func(in *Input) {
 		in.Acked, in.MaxLost = []lsn.Position{{Timeline: in.Decree.Timeline, LSN: 9000}}, 1<<20
 	}
+	lowLimit := func(in *Input) { in.MaxLost = 100 }
 	replayed := func(in *Input) { in.Nodes[1].Received, in.Nodes[1].Replayed = 2000, 2000 }
 	for name, c := range map[string]struct {
 		changes []func(*Input)
@@ -41,6 +42,8 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 		"require_all_followers, lost record":    {[]func(*Input){requireAll, partial, replayed}, ""},
 		"require_all_followers, unflushed WAL":  {[]func(*Input){requireAll, unflushed}, "n1:5432"},
 		"require_all_followers, both":           {[]func(*Input){requireAll, partial, unflushed}, "n1:5432"},
+		"unflushed WAL beyond max_lost_bytes":   {[]func(*Input){unflushed, lowLimit}, "n1:5432"},
+		"lost WAL beyond max_lost_bytes":        {[]func(*Input){unflushed, lowLimit, lacksWAL}, ""},
 		"never, partial record":                 {[]func(*Input){never, partial}, "n1:5432"},
 		"never, with a successor that cannot catch up": {[]func(*Input){never, func(in *Input) {
 			in.Nodes[1].Priority, in.Nodes[1].Received, in.Nodes[1].Replayed = 1, 900, 900
