@@ -49,6 +49,7 @@ type sharedConsistency struct {
 // that this proxy has acknowledged.
 func (s *Server) Acknowledged() []lsn.Position {
 	v := s.board.View()
+	s.acked.ForgetLostWAL(v, topology.Now) // the failover runner calls this at each of its checks
 	placed, _ := s.acked.ResolvePositions(v)
 	var numbered []lsn.Position
 	for _, p := range placed {

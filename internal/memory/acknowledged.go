@@ -21,6 +21,9 @@ type AckedCommits struct {
 	unresolvedAt topology.Instant
 	// unresolved has the last commit with an unknown LSN on each of the latest timelines.
 	unresolved []unresolvedCommit
+	// recent is the highest LSN that was recorded after checkedAt. See ForgetLostWAL.
+	recent    lsn.LSN
+	checkedAt topology.Instant
 }
 
 // unresolvedCommit is a commit whose LSN was not known when it was acknowledged.
@@ -43,11 +46,12 @@ func (a *AckedCommits) RecordCommit(p lsn.Position) {
 func (a *AckedCommits) Reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.ends, a.unresolved, a.unresolvedAt = nil, nil, 0
+	a.ends, a.unresolved, a.unresolvedAt, a.recent = nil, nil, 0, 0
 }
 
 // raiseAckedPositionLocked raises the highest acknowledged position of p's timeline so that it covers p.
 func (a *AckedCommits) raiseAckedPositionLocked(p lsn.Position) {
+	a.recent = max(a.recent, p.LSN)
 	n := len(a.ends)
 	if n == 0 || a.ends[n-1].Timeline < p.Timeline {
 		a.ends = append(a.ends[max(0, n+1-maxTimelines):], p)
@@ -58,6 +62,22 @@ func (a *AckedCommits) raiseAckedPositionLocked(p lsn.Position) {
 			a.ends[i].LSN = max(a.ends[i].LSN, p.LSN)
 			return
 		}
+	}
+}
+
+// ForgetLostWAL lowers the highest position after the leader has crashed and recovered without it. A commit's
+// position can include WAL that was never flushed, for which reads and a later failover would wait in vain.
+// Every commit that still exists is either covered by a health check after checkedAt, or by recent.
+func (a *AckedCommits) ForgetLostWAL(v *topology.View, now func() topology.Instant) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if v.Leader == topology.NoLeader || len(a.ends) == 0 {
+		return
+	}
+	leader, end := &v.Nodes[v.Leader], &a.ends[len(a.ends)-1]
+	if leader.Sampled > a.checkedAt && leader.Position.Timeline == end.Timeline && !leader.Regressed {
+		end.LSN = min(end.LSN, max(leader.Position.LSN, a.recent))
+		a.recent, a.checkedAt = 0, now() // under the lock, so that no earlier commit has a later time
 	}
 }
 
