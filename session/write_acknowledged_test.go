@@ -47,3 +47,16 @@ func TestUnplaced(t *testing.T) {
 		t.Errorf("sampled after it: %v, %v", placed, unplaced)
 	}
 }
+
+func TestAcknowledgedForgetsWALThatTheLeaderHasLost(t *testing.T) {
+	s, recovered := Server{board: topology.NewBoard([]string{"n1:5432"})}, lsn.Position{Timeline: 1, LSN: 10}
+	s.acked.RecordCommit(lsn.Position{Timeline: 1, LSN: 30})
+	for _, want := range []lsn.LSN{30, 10} { // the first sample may be older than the commit
+		s.board.Update(func(v *topology.View) {
+			v.Leader, v.Nodes[0].Position, v.Nodes[0].Sampled = 0, recovered, topology.Now()+1
+		})
+		if got := s.Acknowledged(); len(got) != 1 || got[0].LSN != want {
+			t.Errorf("%v, want %v", got, want)
+		}
+	}
+}

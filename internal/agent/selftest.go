@@ -98,6 +98,9 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	if failed, ok := errors.AsType[*net.OpError](nodeErr); ok && failed.Op == "dial" || errors.As(nodeErr, new(*net.DNSError)) {
 		return fmt.Errorf("the server runs, but agent.node does not lead to it from its own host: %w", nodeErr)
 	}
+	if len(a.StartCommand) == 0 {
+		return job.CheckKeepsNameAndPort(ctx)
+	}
 	return nil
 }
 

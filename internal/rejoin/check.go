@@ -54,7 +54,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	} else if err := h.checkDestinations(nil, true); err != nil {
 		return err
 	}
-	return cmp.Or(h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkRecoveryEndCommand(ctx), h.checkKeepsPort(ctx))
+	return cmp.Or(h.checkWorkDirIsOurs(), h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkRecoveryEndCommand(ctx))
 }
 
 // CheckRestart fails if the server could not be started again, because the program postgres is missing, has

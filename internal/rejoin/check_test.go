@@ -48,8 +48,8 @@ func TestConnectionStringThatOnlyPgxAcceptsIsNoticed(t *testing.T) {
 		if err := r.CheckSource(soon(t)); valid && err != nil || !valid && (!errors.Is(err, ErrConninfo) || !strings.Contains(err.Error(), "_idle")) {
 			t.Errorf("%s: %v", option, err)
 		}
-		s := leaderConn{Rejoin: r, info: mustValue(parseLeaderConninfo(source))}
-		if got := s.choosePrimaryConninfo(soon(t), r.Source).String(); strings.Contains(got, "_idle") != valid {
+		j := job{localServer: &localServer{Rejoin: r}, leader: &leaderConn{Rejoin: r, info: mustValue(parseLeaderConninfo(source))}}
+		if got := j.choosePrimaryConninfo(soon(t), r.Source).String(); strings.Contains(got, "_idle") != valid {
 			t.Errorf("%s: primary_conninfo becomes %s", option, got)
 		}
 	}

@@ -55,45 +55,6 @@ func (s *leaderConn) checkWithLibpq(ctx context.Context) error {
 	return nil
 }
 
-// buildPrimaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
-// with the address changed to the leader's, if the leader accepts that connection string. Otherwise
-// it uses Rejoin.Source. The server's application_name is kept unless Source sets one.
-//
-// From PostgreSQL 17 on, the result names a database, in which the server synchronizes failover slots.
-func (s *leaderConn) buildPrimaryConninfo(ctx context.Context, existingConninfo string, major int) pgops.Conninfo {
-	c := s.choosePrimaryConninfo(ctx, existingConninfo)
-	if name := c.Get("dbname"); major >= 17 && (name == "" || name == "replication") {
-		return append(c.Without("dbname"), pgops.Keyword{Name: "dbname", Value: s.info.Get("dbname")})
-	}
-	return c
-}
-
-func (s *leaderConn) choosePrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
-	next := s.info.Without("dbname")
-	was, err := pgops.ParseConninfo(existingConninfo)
-	if err != nil || len(was) == 0 {
-		return next
-	}
-	if name := was.Get("application_name"); name != "" && next.Get("application_name") == "" {
-		next = append(next, pgops.Keyword{Name: "application_name", Value: name})
-	}
-	if host := s.info.Get("host"); host != "" && !strings.Contains(host, ",") && s.info.Get("hostaddr") == "" && was.Get("user") != "" {
-		was = was.WithHost(host, s.info.Get("port"))
-		if conn, err := connect(ctx, was, "true"); err == nil {
-			pgops.CloseConn(conn)
-			own := &leaderConn{Rejoin: s.Rejoin, conn: conn, info: append(was.Without("replication"), pgops.Keyword{Name: "replication", Value: "true"})}
-			if own.checkWithLibpq(ctx) != nil {
-				return next
-			}
-			if name := next.Get("application_name"); name != "" {
-				was = append(was.Without("application_name"), pgops.Keyword{Name: "application_name", Value: name})
-			}
-			return was
-		}
-	}
-	return next
-}
-
 // parseLeaderConninfo parses a connection string and adds the values that libpq would take from the
 // environment, because the server will not inherit this environment. The database defaults to
 // postgres, since libpq's default, the user's name, rarely exists.
@@ -145,6 +106,8 @@ func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
 	return c, nil
 }
 
+const applicationName = "lsnproxy-rejoin"
+
 func connect(ctx context.Context, c pgops.Conninfo, replication string) (*pgx.Conn, error) {
-	return pgops.Connect(ctx, c, "lsnproxy-rejoin", replication)
+	return pgops.Connect(ctx, c, applicationName, replication)
 }

@@ -28,9 +28,11 @@
 //	server.go       finding the local server and its configuration
 //	program.go      running PostgreSQL's programs
 //	environment.go  the server's environment variables
+//	shell.go        the variables that a shell command needs
 //	process.go      the server's process and its lock files
 //	leader.go       checks and slots on the leader
 //	conninfo.go     the connection strings for the leader
+//	login.go        the choice of the server's primary_conninfo
 //	watch.go        noticing that the leader is lost
 //	divergence.go   finding where the server's WAL parts from the leader's; choosing what to do
 //	compare.go      checking that both have the same WAL before that point

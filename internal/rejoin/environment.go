@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
@@ -41,44 +40,6 @@ func (h *localServer) runAsServer(ctx context.Context, extra []string, program s
 	return err
 }
 
-// prepareLogin changes the server's variables only if its new primary_conninfo does not work with them, because
-// its subscriptions and foreign servers use them too.
-func (j *job) prepareLogin(ctx context.Context) {
-	if env := addLoginVariables(j.Env, os.Environ()); !slices.Equal(env, j.Env) && !j.canLogInAsServer(ctx) {
-		j.Env = env
-	}
-}
-
-func (j *job) canLogInAsServer(ctx context.Context) bool {
-	if j.upstream.Get("sslpassword") != "" {
-		return false // it would appear in the list of processes
-	}
-	var extra []string
-	if password := j.upstream.Get("password"); password != "" {
-		extra = []string{"PGPASSWORD=" + password}
-	}
-	c := append(j.upstream.Without("password", "application_name", "replication"), pgops.Keyword{Name: "replication", Value: "true"})
-	return j.runAsServer(ctx, extra, "psql", "--no-psqlrc", "--no-password", "--file="+os.DevNull, "--dbname="+withNetworkTimeouts(c).String()) == nil
-}
-
-// loginVariable matches the variables with which libpq finds passwords, certificates and services.
-var loginVariable = regexp.MustCompile(`^(?:PG(?:PASS|SSL|GSS|KRB|CHANNELBINDING|SERVICE|SYSCONFDIR)|KRB5|SSL_CERT_|HOME$)`)
-
-// addLoginVariables returns the server's variables, with those of this process for a login that it lacks. Its new
-// primary_conninfo was tested with them. The server's PGPASSWORD is dropped, because it would override a password file.
-func addLoginVariables(serverEnv, own []string) []string {
-	if len(serverEnv) == 0 {
-		return serverEnv
-	}
-	env := slices.DeleteFunc(slices.Clone(serverEnv), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
-	for _, variable := range own {
-		if name, _, _ := strings.Cut(variable, "="); loginVariable.MatchString(name) && !hasVariable(env, name) {
-			env = append(env, variable)
-		}
-	}
-	return env
-}
-
 var anyUse = regexp.MustCompile(`\$\{?([A-Za-z_]\w*)`)
 
 // listVariables returns the variables that a command names, and for which this process and the server need the
@@ -104,16 +65,13 @@ func checkVariables(setting, command string, env []string) error {
 	return nil
 }
 
-// checkSharesVariables fails if this process and the server differ in a variable that archive_command names, or
-// that gives the server its name. After a reboot, only this process's variables are known.
+// checkSharesVariables fails if this process and the server differ in a variable that archive_command names.
+// After a reboot, only this process's variables are known.
 func checkSharesVariables(command string, serverEnv []string) error {
 	for _, name := range listVariables(command) {
 		if differsFromServer(name, serverEnv) {
 			return fmt.Errorf("archive_command uses the variable %s, which must be the same for the server and for lsnproxy", name)
 		}
-	}
-	if differsFromServer("PGAPPNAME", serverEnv) {
-		return errors.New("PGAPPNAME must be the same for the server and for lsnproxy, or a reboot renames the standby")
 	}
 	return nil
 }
@@ -123,12 +81,23 @@ func differsFromServer(name string, serverEnv []string) bool {
 	return len(serverEnv) > 0 && (own != "" || hasVariable(serverEnv, name)) && !slices.Contains(serverEnv, name+"="+own)
 }
 
-// checkKeepsPort fails if a start with this process's variables would move the running server to another port.
-func (h *localServer) checkKeepsPort(ctx context.Context) error {
+// CheckKeepsNameAndPort fails if a start with this process's variables, as after a reboot, would give the
+// running server another name as a standby, or another port.
+func (r *Rejoin) CheckKeepsNameAndPort(ctx context.Context) error {
+	if differsFromServer("PGAPPNAME", r.Env) {
+		return errors.New("PGAPPNAME must be the same for the server and for lsnproxy, or a reboot renames the standby")
+	}
+	if !differsFromServer("PGPORT", r.Env) {
+		return nil
+	}
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return err
+	}
 	const portLine = 3
 	lock, _ := os.ReadFile(h.path("postmaster.pid")) // missing if the server is stopped
 	lines := strings.Split(string(lock), "\n")
-	if len(lines) <= portLine || !differsFromServer("PGPORT", h.Env) {
+	if len(lines) <= portLine {
 		return nil
 	}
 	port, err := h.readSetting(ctx, "port")

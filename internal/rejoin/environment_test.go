@@ -67,10 +67,9 @@ func TestCheckKeepsPort(t *testing.T) {
 	r := s.newRejoin()
 	r.Env = []string{"PGPORT=1"}
 	must(t, r.Follow(soon(t), ""))
-	h := mustValue(r.locateServer(soon(t)))
-	must(t, h.checkKeepsPort(soon(t))) // the configuration sets the port
-	h.options = []string{"-p", "5432"}
-	if err := h.checkKeepsPort(soon(t)); err == nil {
+	must(t, r.CheckKeepsNameAndPort(soon(t))) // the configuration sets the port
+	s.appendLines("postgresql.auto.conf", "port = 5432")
+	if err := r.CheckKeepsNameAndPort(soon(t)); err == nil {
 		t.Error("a start would move the server, and the check passes")
 	}
 }
@@ -93,7 +92,6 @@ func TestCheckSharesVariables(t *testing.T) {
 	t.Setenv("BOTH", "1")
 	t.Setenv("MOVED", "old")
 	t.Setenv("ONLY_OURS", "1")
-	t.Setenv("PGAPPNAME", "")
 	for command, fails := range map[string]bool{
 		`sh -c 'cp %p $SERVER/%f'`:        true,
 		`cp %p $MOVED/%f`:                 true,
@@ -106,13 +104,17 @@ func TestCheckSharesVariables(t *testing.T) {
 			t.Errorf("%s: %v", command, err)
 		}
 	}
-	if checkSharesVariables("", []string{"PGAPPNAME=db1"}) == nil {
-		t.Error("only the server has PGAPPNAME, and the check passes")
-	}
-	t.Setenv("PGAPPNAME", "db1")
-	for own, fails := range map[string]bool{"OTHER=1": true, "PGAPPNAME=db2": true, "PGAPPNAME=db1": false} {
-		if err := checkSharesVariables("", []string{own}); (err != nil) != fails {
-			t.Errorf("a server with %s: %v", own, err)
+}
+
+func TestCheckKeepsName(t *testing.T) {
+	t.Setenv("PGPORT", "")
+	for _, c := range []struct {
+		own, server string
+		fails       bool
+	}{{"", "OTHER=1", false}, {"", "PGAPPNAME=db1", true}, {"db1", "OTHER=1", true}, {"db1", "PGAPPNAME=db2", true}, {"db1", "PGAPPNAME=db1", false}} {
+		t.Setenv("PGAPPNAME", c.own)
+		if err := (&Rejoin{Env: []string{c.server}}).CheckKeepsNameAndPort(soon(t)); (err != nil) != c.fails {
+			t.Errorf("%+v: %v", c, err)
 		}
 	}
 }

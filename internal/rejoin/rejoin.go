@@ -110,7 +110,9 @@ func (j *job) follow(ctx context.Context, options string) error {
 	if err := j.run(ctx); err != nil {
 		return err
 	}
-	j.prepareLogin(ctx)
+	if j.needsLoginVariables {
+		j.Env = addLoginVariables(j.Env, os.Environ())
+	}
 	err := j.startAndAwaitStreaming(ctx, options)
 	if !errors.Is(err, errWALRemoved) || j.copied {
 		return err
@@ -194,6 +196,8 @@ type job struct {
 	standbyName    string         // the server's application_name, as the leader will see it
 	upstream       pgops.Conninfo // the primary_conninfo to write
 	raisedSettings []string       // configuration lines that raise settings to the leader's values
+
+	needsLoginVariables bool // upstream does not work with the server's variables
 
 	copyReason error // if not nil, why a base backup is needed instead of a rewind
 
@@ -328,7 +332,7 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if h.interruptedRewind {
 		j.copyReason, j.inconsistent = errors.New("an earlier rewind was interrupted"), true
 	}
-	j.upstream = j.leader.buildPrimaryConninfo(ctx, conninfo, h.major)
+	j.upstream = j.buildPrimaryConninfo(ctx, conninfo)
 	j.standbyName = j.upstream.Get("application_name")
 	if j.standbyName == "" {
 		j.standbyName, err = h.readSetting(ctx, "cluster_name")

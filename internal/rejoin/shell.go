@@ -16,7 +16,10 @@ type shellVariables struct {
 }
 
 // alwaysSet holds the variables that the shell or pg_ctl sets.
-var alwaysSet = []string{"PGDATA", "PATH", "PWD", "PPID", "IFS", "RANDOM", "HOSTNAME", "UID", "EUID", "BASHPID"}
+var alwaysSet = []string{
+	"PGDATA", "PATH", "PWD", "OLDPWD", "PPID", "IFS", "RANDOM", "HOSTNAME", "UID", "EUID", "BASHPID", "BASH_REMATCH", "PIPESTATUS",
+	"SECONDS", "EPOCHSECONDS", "EPOCHREALTIME", "LINENO", "REPLY", "SHLVL", "_",
+}
 
 // findUnsetVariable returns a variable that the shell command uses without a default, and that neither the
 // command nor env sets. The result is "" if there is none, or the command may read it from a file.
@@ -32,10 +35,13 @@ func findUnsetVariable(command string, env []string) string {
 }
 
 func (v *shellVariables) addScript(script string) {
-	// The shell reports a syntax error when it runs the script.
-	if file, err := syntax.NewParser().Parse(strings.NewReader(script), ""); err == nil {
-		syntax.Walk(file, v.addNode)
+	for _, language := range []syntax.LangVariant{syntax.LangBash, syntax.LangPOSIX} {
+		if file, err := syntax.NewParser(syntax.Variant(language)).Parse(strings.NewReader(script), ""); err == nil {
+			syntax.Walk(file, v.addNode)
+			return
+		}
 	}
+	v.required = append(v.required, listVariables(script)...) // the server's shell may accept it
 }
 
 func (v *shellVariables) addNode(node syntax.Node) bool {

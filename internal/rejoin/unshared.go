@@ -82,8 +82,8 @@ func (h *localServer) checkSharesDir(path, serverRoot string, matters func(their
 	if serverRoot == "/" { // without opening the directory, whose volume may hang
 		return refute()
 	}
-	theirs := openDirInRoot(path, serverRoot)
-	if theirs == nil {
+	theirs, err := openInRoot(path, serverRoot, unix.O_DIRECTORY)
+	if err != nil {
 		if stored == "" || stored == identifyFile(os.Stat(path)) {
 			return nil
 		}
@@ -130,16 +130,16 @@ func hasHiddenSegments(theirs *os.File, ours string) bool {
 	return len(hidden) >= 2
 }
 
-// openDirInRoot returns nil if root is "", or the directory cannot be opened. Absolute links lead to root.
-func openDirInRoot(path, root string) *os.File {
+// openInRoot opens a path as a process with that root directory would. It fails if root is "".
+func openInRoot(path, root string, flags uint64) (*os.File, error) {
 	base, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil
+		return nil, err
 	}
 	defer unix.Close(base)
-	fd, err := unix.Openat2(base, path, &unix.OpenHow{Flags: unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	fd, err := unix.Openat2(base, path, &unix.OpenHow{Flags: flags | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 	if err != nil {
-		return nil
+		return nil, err
 	}
-	return os.NewFile(uintptr(fd), path)
+	return os.NewFile(uintptr(fd), path), nil
 }

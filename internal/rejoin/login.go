@@ -1,0 +1,130 @@
+package rejoin
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
+)
+
+// buildPrimaryConninfo returns the primary_conninfo to write. From PostgreSQL 17 on, it names a database,
+// in which the server synchronizes failover slots.
+func (j *job) buildPrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
+	c := j.choosePrimaryConninfo(ctx, existingConninfo)
+	if name := c.Get("dbname"); j.major >= 17 && (name == "" || name == "replication") {
+		return append(c.Without("dbname"), pgops.Keyword{Name: "dbname", Value: j.leader.info.Get("dbname")})
+	}
+	return c
+}
+
+// choosePrimaryConninfo prefers a value that works with the server's own variables, which a service
+// manager gives it again at each start. Otherwise it takes one that works with this process's.
+func (j *job) choosePrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
+	kept, source := j.leader.listPrimaryConninfos(existingConninfo)
+	if len(j.Env) > 0 {
+		for _, c := range []pgops.Conninfo{kept, source, j.addPasswordIfFileIsNoUse(source)} {
+			if c != nil && j.canLogInAsServer(ctx, c) {
+				return c
+			}
+		}
+		j.needsLoginVariables = true
+		j.Log.Warn("could not log in to the leader with the server's variables; its service may need those that lsnproxy has for the login")
+	}
+	if kept != nil && j.leader.canLogIn(ctx, kept) {
+		return kept
+	}
+	return source
+}
+
+// listPrimaryConninfos returns the server's existing value with the leader's address, or nil, and the value for
+// Rejoin.Source. Both have the server's application_name, unless Source sets one.
+func (s *leaderConn) listPrimaryConninfos(existingConninfo string) (kept, source pgops.Conninfo) {
+	source = s.info.Without("dbname")
+	was, err := pgops.ParseConninfo(existingConninfo)
+	if err != nil {
+		return nil, source
+	}
+	if name := was.Get("application_name"); name != "" && source.Get("application_name") == "" {
+		source = append(source, pgops.Keyword{Name: "application_name", Value: name})
+	}
+	host := s.info.Get("host")
+	if host == "" || strings.Contains(host, ",") || s.info.Get("hostaddr") != "" || was.Get("user") == "" {
+		return nil, source
+	}
+	kept = was.WithHost(host, s.info.Get("port"))
+	if name := source.Get("application_name"); name != "" {
+		kept = append(kept.Without("application_name"), pgops.Keyword{Name: "application_name", Value: name})
+	}
+	return kept, source
+}
+
+// addPasswordIfFileIsNoUse returns nil unless the server cannot take the password from its file. A
+// password in the configuration reaches every backup, so it is the last choice.
+func (j *job) addPasswordIfFileIsNoUse(c pgops.Conninfo) pgops.Conninfo {
+	password := j.leader.conn.Config().Password
+	if password == "" || c.Get("password") != "" || !hasVariable(j.Env, "PGPASSWORD") && j.seesPasswordFile(c) {
+		return nil
+	}
+	return append(c.Without("passfile"), pgops.Keyword{Name: "password", Value: password})
+}
+
+// seesPasswordFile is false if the server runs in another container, which lacks the file that c names.
+func (j *job) seesPasswordFile(c pgops.Conninfo) bool {
+	file, root := c.Get("passfile"), j.findServerRoot()
+	if !strings.HasPrefix(file, "/") || root == "" || root == "/" {
+		return true
+	}
+	found, err := openInRoot(file, root, unix.O_PATH)
+	if err == nil {
+		_ = found.Close() // nothing was written
+	}
+	return !os.IsNotExist(err)
+}
+
+func (j *job) canLogInAsServer(ctx context.Context, c pgops.Conninfo) bool {
+	var extra []string
+	switch password := c.Get("password"); {
+	case c.Get("sslpassword") != "":
+		return false // it would appear in the list of processes
+	case password != "":
+		extra = []string{"PGPASSWORD=" + password}
+	case !j.seesPasswordFile(c): // psql would find this process's
+		c = append(c.Without("passfile"), pgops.Keyword{Name: "passfile", Value: "/nonexistent"})
+	}
+	c = append(withNetworkTimeouts(asReplication(c.Without("password", "application_name"))), pgops.Keyword{Name: "application_name", Value: applicationName})
+	return j.runAsServer(ctx, extra, "psql", "--no-psqlrc", "--no-password", "--file="+os.DevNull, "--dbname="+c.String()) == nil
+}
+
+// canLogIn tries a replication connection with this process's variables.
+func (s *leaderConn) canLogIn(ctx context.Context, c pgops.Conninfo) bool {
+	conn, err := connect(ctx, c, "true")
+	if err != nil {
+		return false
+	}
+	pgops.CloseConn(conn)
+	return (&leaderConn{Rejoin: s.Rejoin, conn: conn, info: asReplication(c)}).checkWithLibpq(ctx) == nil
+}
+
+func asReplication(c pgops.Conninfo) pgops.Conninfo {
+	return append(c.Without("replication"), pgops.Keyword{Name: "replication", Value: "true"})
+}
+
+// loginVariable matches the variables with which libpq finds passwords, certificates and services.
+var loginVariable = regexp.MustCompile(`^(?:PG(?:PASS|SSL|GSS|KRB|CHANNELBINDING|SERVICE|SYSCONFDIR)|KRB5|SSL_CERT_|HOME$)`)
+
+// addLoginVariables returns the server's variables, with those of this process for a login that it lacks. The
+// server's PGPASSWORD is dropped, because it would override a password file.
+func addLoginVariables(serverEnv, own []string) []string {
+	env := slices.DeleteFunc(slices.Clone(serverEnv), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
+	for _, variable := range own {
+		if name, _, _ := strings.Cut(variable, "="); loginVariable.MatchString(name) && !hasVariable(env, name) {
+			env = append(env, variable)
+		}
+	}
+	return env
+}

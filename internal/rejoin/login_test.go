@@ -1,0 +1,39 @@
+package rejoin
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+func TestPrimaryConninfoWorksWithTheServersVariables(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{HBA: []string{"host all all all scram-sha-256", "host replication all all scram-sha-256"}})
+	query(t, s.leader, "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'")
+	must(t, s.leader.WriteFile("pgpass", []byte("*:*:*:postgres:"+pgcluster.Password+"\n")))
+	source := mustValue(pgops.ParseConninfo(s.newRejoin().Source)).Without("password").String() + " passfile=" + filepath.Join(s.leader.DataDir(), "pgpass")
+	for _, c := range []struct {
+		existing, variable, user string
+		hasPassword              bool
+	}{
+		{"user=replicator", "PGPASSWORD=secret", "replicator", false},
+		{"user=replicator", "OTHER=1", "postgres", false},
+		{"user=replicator", "PGPASSWORD=outdated", "postgres", true},
+		{"", "PGPASSWORD=secret", "postgres", true},
+	} {
+		s.appendLines("postgresql.auto.conf", "primary_conninfo = '"+c.existing+"'")
+		r := s.newRejoin()
+		r.Source, r.Env = source, []string{c.variable}
+		must(t, r.Run(soon(t)))
+		written := mustValue(pgops.ParseConninfo(mustValue(mustValue(r.locateServer(soon(t))).readSetting(soon(t), "primary_conninfo"))))
+		if written.Get("user") != c.user || (written.Get("password") != "") != c.hasPassword {
+			t.Errorf("%+v: %s", c, written)
+		}
+	}
+	if conf := mustValue(os.ReadFile(s.path("postgresql.auto.conf"))); strings.Contains(string(conf), "secret") {
+		t.Errorf("the server's variable was stored: %s", conf)
+	}
+}
