@@ -23,18 +23,20 @@ func (s *leaderConn) runClientProgram(ctx context.Context, program, conninfoFlag
 	if password := s.conn.Config().Password; password != "" {
 		env = append(env, "PGPASSWORD="+password)
 	}
-	c := withNetworkTimeouts(s.info.Without("password", "application_name"))
-	out, err := s.runProgramWithEnv(ctx, env, program, append(args, conninfoFlag+"="+c.String())...)
+	out, err := s.runProgramWithEnv(ctx, env, program, append(args, conninfoFlag+"="+formatForProgram(s.info, program))...)
 	return out.combined, err
 }
 
-func withNetworkTimeouts(c pgops.Conninfo) pgops.Conninfo {
+// formatForProgram returns a connection string for a command line, so without its password. It names the
+// program, which could otherwise take the standby's name from PGAPPNAME or a service file.
+func formatForProgram(c pgops.Conninfo, program string) string {
+	c = append(c.Without("password", "application_name"), pgops.Keyword{Name: "application_name", Value: program})
 	for _, k := range networkTimeouts {
 		if c.Get(k.Name) == "" {
 			c = append(c, k)
 		}
 	}
-	return c
+	return c.String()
 }
 
 // ErrConninfo means that PostgreSQL's programs cannot use a connection string that works with pgx.
@@ -106,8 +108,6 @@ func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
 	return c, nil
 }
 
-const applicationName = "lsnproxy-rejoin"
-
 func connect(ctx context.Context, c pgops.Conninfo, replication string) (*pgx.Conn, error) {
-	return pgops.Connect(ctx, c, applicationName, replication)
+	return pgops.Connect(ctx, c, "lsnproxy-rejoin", replication)
 }

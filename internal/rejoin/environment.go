@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,8 +18,12 @@ import (
 
 // inheritEnvironment sets a nil Env to the running server's variables.
 func (h *localServer) inheritEnvironment() {
-	if h.Env == nil {
-		h.Env = pgproc.ReadEnvironment(h.postmasterPID())
+	pid := h.postmasterPID()
+	if h.Env != nil || pid == 0 {
+		return
+	}
+	if h.Env = pgproc.ReadEnvironment(pid); len(h.Env) == 0 {
+		h.Log.Warn("cannot read the server's environment variables, so it and its archive_command get those of lsnproxy")
 	}
 }
 
@@ -30,14 +35,19 @@ func (h *localServer) serverEnvironment() []string {
 	return h.Env
 }
 
-// runAsServer runs a program with the server's variables and extra. It gets this process's only if the server's are unknown.
+// runAsServer runs a program with the server's variables and extra.
 func (h *localServer) runAsServer(ctx context.Context, extra []string, program string, args ...string) error {
+	_, err := h.runCommand(ctx, h.buildServerCommand(program, args...), extra, program)
+	return err
+}
+
+// buildServerCommand gives the command this process's variables only if the server's are unknown.
+func (h *localServer) buildServerCommand(program string, args ...string) *exec.Cmd {
 	cmd := h.buildCommand(program, args...)
 	if len(h.Env) > 0 {
 		cmd.Env = slices.Clone(h.Env)
 	}
-	_, err := h.runCommand(ctx, cmd, extra, program)
-	return err
+	return cmd
 }
 
 var anyUse = regexp.MustCompile(`\$\{?([A-Za-z_]\w*)`)

@@ -3,6 +3,7 @@ package rejoin
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -26,15 +27,15 @@ func (j *job) buildPrimaryConninfo(ctx context.Context, existingConninfo string)
 // manager gives it again at each start. Otherwise it takes one that works with this process's.
 func (j *job) choosePrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
 	kept, source := j.leader.listPrimaryConninfos(existingConninfo)
-	if len(j.Env) > 0 {
+	if len(j.Env) > 0 && kept.Get("sslpassword") == "" { // canLogInAsServer cannot try that
 		for _, c := range []pgops.Conninfo{kept, source, j.addPasswordIfFileIsNoUse(source)} {
 			if c != nil && j.canLogInAsServer(ctx, c) {
 				return c
 			}
 		}
-		j.needsLoginVariables = true
 		j.Log.Warn("could not log in to the leader with the server's variables; its service may need those that lsnproxy has for the login")
 	}
+	j.needsLoginVariables = len(j.Env) > 0
 	if kept != nil && j.leader.canLogIn(ctx, kept) {
 		return kept
 	}
@@ -86,6 +87,7 @@ func (j *job) seesPasswordFile(c pgops.Conninfo) bool {
 	return !os.IsNotExist(err)
 }
 
+// canLogInAsServer logs in as the WAL receiver does: in the data directory, and with the password for the database "replication".
 func (j *job) canLogInAsServer(ctx context.Context, c pgops.Conninfo) bool {
 	var extra []string
 	switch password := c.Get("password"); {
@@ -96,8 +98,12 @@ func (j *job) canLogInAsServer(ctx context.Context, c pgops.Conninfo) bool {
 	case !j.seesPasswordFile(c): // psql would find this process's
 		c = append(c.Without("passfile"), pgops.Keyword{Name: "passfile", Value: "/nonexistent"})
 	}
-	c = append(withNetworkTimeouts(asReplication(c.Without("password", "application_name"))), pgops.Keyword{Name: "application_name", Value: applicationName})
-	return j.runAsServer(ctx, extra, "psql", "--no-psqlrc", "--no-password", "--file="+os.DevNull, "--dbname="+c.String()) == nil
+	c = append(asReplication(c.Without("dbname")), pgops.Keyword{Name: "dbname", Value: "replication"})
+	cmd := j.buildServerCommand("psql", "--no-psqlrc", "--no-password", "--file="+os.DevNull, "--dbname="+formatForProgram(c, "psql"))
+	cmd.Path, _ = filepath.Abs(cmd.Path) // without it, the start fails
+	cmd.Dir = j.data
+	_, err := j.runCommand(ctx, cmd, extra, "psql")
+	return err == nil
 }
 
 // canLogIn tries a replication connection with this process's variables.

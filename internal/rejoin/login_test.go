@@ -14,6 +14,7 @@ func TestPrimaryConninfoWorksWithTheServersVariables(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{HBA: []string{"host all all all scram-sha-256", "host replication all all scram-sha-256"}})
 	query(t, s.leader, "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'")
 	must(t, s.leader.WriteFile("pgpass", []byte("*:*:*:postgres:"+pgcluster.Password+"\n")))
+	must(t, s.node.WriteFile("standby.pgpass", []byte("*:*:replication:replicator:secret\n")))
 	source := mustValue(pgops.ParseConninfo(s.newRejoin().Source)).Without("password").String() + " passfile=" + filepath.Join(s.leader.DataDir(), "pgpass")
 	for _, c := range []struct {
 		existing, variable, user string
@@ -22,6 +23,8 @@ func TestPrimaryConninfoWorksWithTheServersVariables(t *testing.T) {
 		{"user=replicator", "PGPASSWORD=secret", "replicator", false},
 		{"user=replicator", "OTHER=1", "postgres", false},
 		{"user=replicator", "PGPASSWORD=outdated", "postgres", true},
+		{"user=replicator passfile=standby.pgpass", "OTHER=1", "replicator", false},
+		{"user=replicator password=secret sslpassword=key", "OTHER=1", "replicator", true},
 		{"", "PGPASSWORD=secret", "postgres", true},
 	} {
 		s.appendLines("postgresql.auto.conf", "primary_conninfo = '"+c.existing+"'")
@@ -35,5 +38,17 @@ func TestPrimaryConninfoWorksWithTheServersVariables(t *testing.T) {
 	}
 	if conf := mustValue(os.ReadFile(s.path("postgresql.auto.conf"))); strings.Contains(string(conf), "secret") {
 		t.Errorf("the server's variable was stored: %s", conf)
+	}
+}
+
+func TestProgramsDoNotTakeTheStandbysName(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	t.Setenv("PGAPPNAME", "standby")
+	r := s.newRejoinInShell()
+	info := mustValue(parseLeaderConninfo(r.Source))
+	leader := &leaderConn{Rejoin: r, info: info, conn: mustValue(connect(soon(t), info, ""))}
+	defer pgops.CloseConn(leader.conn)
+	if name := mustValue(leader.runClientProgram(soon(t), "psql", "--dbname", "-XAtc", "SHOW application_name")); name != "psql\n" {
+		t.Errorf("the leader sees %q", name)
 	}
 }
