@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -189,6 +190,16 @@ func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 		}
 	}
 	return end
+}
+
+// wasNeverFlushed reports whether the leader still had not flushed an acknowledged position a Timeout after it was
+// reported. A crash has then lost that WAL, and a proxy that has ended cannot correct its report.
+func (in *Input) wasNeverFlushed(acked lsn.Position, reportAge time.Duration) bool {
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		flushed := n.wroteOn(acked.Timeline)
+		return in.inCluster(&n) && !n.Regressed && flushed != 0 && flushed < acked.LSN && reportAge-in.Now.Since(n.Led) >= in.Timeout &&
+			(n.Address == in.Decree.Leader || in.Decree.Change != nil && n.Address == in.Decree.Change.Old)
+	})
 }
 
 // hasUsableWAL reports whether the WAL of n can reach the next leader, because n is promoted or

@@ -114,3 +114,25 @@ func TestDemotionLastsUntilTheServerLeads(t *testing.T) {
 		}
 	}
 }
+
+func TestWasNeverFlushed(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*Input)
+		want   bool
+	}{
+		"led long after the report": {func(*Input) {}, true},
+		"failed with the proxy":     {func(in *Input) { in.Nodes[0].Led -= topology.Instant(in.Timeout * 3 / 2) }, false},
+		"flushed":                   {func(in *Input) { in.Nodes[0].Wrote = 9000 }, false},
+		"restored":                  {func(in *Input) { in.Nodes[0].Regressed = true }, false},
+		"never seen as the leader":  {func(in *Input) { in.Nodes[0].Wrote = 0 }, false},
+		"another primary":           {func(in *Input) { in.Nodes[0].Wrote, in.Nodes[1].Wrote, in.Nodes[1].Led = 0, 1000, in.Now }, false},
+	} {
+		in := newReturnedLeaderInput()
+		in.setChange(Failover, Fence, "")
+		in.Nodes[0].Led = in.Now
+		c.change(in)
+		if got := in.wasNeverFlushed(lsn.Position{Timeline: in.Decree.Timeline, LSN: 9000}, 2*in.Timeout); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}

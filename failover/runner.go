@@ -448,7 +448,8 @@ func (r *Runner) addPeerReports(in *Input, self string) {
 		if other.Member == self && other.Votes || json.Unmarshal(other.Body, &sight) != nil {
 			continue
 		}
-		in.Acked, in.Unplaced = append(in.Acked, sight.Acked...), append(in.Unplaced, sight.Unplaced...)
+		acked := slices.DeleteFunc(slices.Clone(sight.Acked), func(p lsn.Position) bool { return in.wasNeverFlushed(p, age) })
+		in.Acked, in.Unplaced = append(in.Acked, acked...), append(in.Unplaced, sight.Unplaced...)
 		if !other.Votes || age > r.o.Timeout {
 			continue
 		}
