@@ -46,7 +46,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		response.TargetLost = c != nil && c.Phase == Promotion && in.isTargetLost(in.nodeAt(c.Target))
 		response.Losses = in.listLossesForAgent() // the agent may start a server that has missed an earlier change
 		if in.mayResumeDuringFailover(n, request) {
-			response.Resume = max(in.oldLeaderEndLSN(), n.wroteOn(c.Timeline))
+			response.Resume = max(in.oldLeaderFlushLSN(), n.wroteOn(c.Timeline))
 		}
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" && !in.isResumeBlockedByRival() {

@@ -18,6 +18,7 @@ func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
 		"locked":                     {func(*Input, *request) {}, 1000},
 		"a follower has more":        {func(in *Input, _ *request) { in.Nodes[1].Received = 2000 }, 2000},
 		"it has written more since":  {func(in *Input, _ *request) { in.Nodes[0].Wrote = 3000 }, 3000},
+		"unflushed WAL":              {func(in *Input, _ *request) { in.Acked = []lsn.Position{{Timeline: 2, LSN: 4000}} }, 1000},
 		"not locked":                 {prepare: func(_ *Input, r *request) { r.StuckOnLock = false }},
 		"an earlier timeline":        {prepare: func(_ *Input, r *request) { r.Resume = 1 }},
 		"locked in another database": {prepare: func(in *Input, _ *request) { in.Nodes[0].Failed = "" }},
