@@ -203,6 +203,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			return err
 		}
 	}
+	if s.server.pid != 0 && !s.server.singleUser && !s.busy { // the repair may stop a postmaster that has accepted no login yet
+		r.recordServerEnv(s.server.pid)
+	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:

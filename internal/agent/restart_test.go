@@ -2,6 +2,7 @@ package agent
 
 import (
 	"cmp"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -54,6 +55,17 @@ func TestServerThatWouldNotStartIsNotStopped(t *testing.T) {
 			t.Fatalf("%+v: the server runs: %v", c, runs)
 		} else if !runs {
 			eventually(t, "the server starts again", func() bool { return n.Start(t.Context()) == nil }) // once its exit is noticed
+		}
+	}
+}
+
+func TestRepairRecordsTheVariablesOfAPostmasterThatItHasNotVerified(t *testing.T) {
+	for _, singleUser := range []bool{false, true} {
+		r := (&agent{Options: Options{Data: t.TempDir(), Log: slog.New(slog.DiscardHandler)}}).newRepairer()
+		r.situation.server = serverState{pid: os.Getpid(), singleUser: singleUser}
+		must(t, r.carryOut(t.Context(), removeSignal, ""))
+		if s, _ := r.snapshot(); (len(s.serverEnv) == 0) != singleUser {
+			t.Errorf("single-user mode: %v; %d variables", singleUser, len(s.serverEnv))
 		}
 	}
 }

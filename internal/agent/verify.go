@@ -126,11 +126,8 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
 	_, notInstalled := exec.LookPath("pgbackrest")
-	env := pgproc.ReadEnvironment(readServerState(a.Data).pid)
+	a.recordServerEnv(readServerState(a.Data).pid)
 	a.update(func(s *state) bool {
-		if len(env) > 0 {
-			s.serverEnv = env
-		}
 		s.archiveMode = archiveMode
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
 		return false
@@ -138,6 +135,12 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	a.replaced.Store(false)
 	a.claimDirectory()
 	return nil
+}
+
+func (a *agent) recordServerEnv(postmaster int) {
+	if env := pgproc.ReadEnvironment(postmaster); len(env) > 0 {
+		a.update(func(s *state) bool { s.serverEnv = env; return false })
+	}
 }
 
 // mayBeOtherServer reports whether an error of verifyRunningServer may come from a server that accepts writes.

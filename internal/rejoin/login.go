@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -46,6 +47,11 @@ func (j *job) choosePrimaryConninfo(ctx context.Context, existingConninfo string
 // Rejoin.Source. Both have the server's application_name, unless Source sets one.
 func (s *leaderConn) listPrimaryConninfos(existingConninfo string) (kept, source pgops.Conninfo) {
 	source = s.info.Without("dbname")
+	host := s.info.Get("host")
+	isOneHost := host != "" && !strings.Contains(host, ",")
+	if isOneHost && source.Get("port") == "" { // the server's PGPORT is its own port
+		source = append(source, pgops.Keyword{Name: "port", Value: strconv.Itoa(int(s.conn.Config().Port))})
+	}
 	was, err := pgops.ParseConninfo(existingConninfo)
 	if err != nil {
 		return nil, source
@@ -53,11 +59,10 @@ func (s *leaderConn) listPrimaryConninfos(existingConninfo string) (kept, source
 	if name := was.Get("application_name"); name != "" && source.Get("application_name") == "" {
 		source = append(source, pgops.Keyword{Name: "application_name", Value: name})
 	}
-	host := s.info.Get("host")
-	if host == "" || strings.Contains(host, ",") || s.info.Get("hostaddr") != "" || was.Get("user") == "" {
+	if !isOneHost || s.info.Get("hostaddr") != "" || was.Get("user") == "" {
 		return nil, source
 	}
-	kept = was.WithHost(host, s.info.Get("port"))
+	kept = was.WithHost(host, source.Get("port"))
 	if name := source.Get("application_name"); name != "" {
 		kept = append(kept.Without("application_name"), pgops.Keyword{Name: "application_name", Value: name})
 	}

@@ -52,3 +52,12 @@ func TestProgramsDoNotTakeTheStandbysName(t *testing.T) {
 		t.Errorf("the leader sees %q", name)
 	}
 }
+
+func TestPrimaryConninfoNamesTheLeadersPort(t *testing.T) {
+	info := mustValue(parseLeaderConninfo(newTestServer(t, pgcluster.Options{}).newRejoin().Source))
+	leader := &leaderConn{info: info.Without("port"), conn: mustValue(connect(soon(t), info, ""))}
+	defer pgops.CloseConn(leader.conn)
+	if kept, source := leader.listPrimaryConninfos("user=replicator port=1"); kept.Get("port") != info.Get("port") || source.Get("port") != info.Get("port") {
+		t.Errorf("%s; %s", kept, source)
+	}
+}
