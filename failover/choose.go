@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -148,6 +149,9 @@ func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lostBytes
 	c.Complete, c.Run = in.findCompleteWAL(n), n.Identity.Run
 	c.End, c.CatchUps, c.FenceHookDone = in.oldLeaderEndLSN(), nil, false
+	if c.Flushed = in.oldLeaderFlushLSN(); c.Flushed == c.End {
+		c.Flushed = 0
+	}
 	c.Sync = in.latestSyncReplicationState(in.Decree.Change)
 	if old := in.nodeAt(c.Old); old != nil && in.hasUsableWAL(old) && old.Received >= in.Decree.Change.End {
 		c.EndIsFinal = true
@@ -162,7 +166,7 @@ func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 // oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. A commit's LSN can
 // include WAL that was never flushed.
 func (in *Input) oldLeaderEndLSN() lsn.LSN {
-	return max(in.oldLeaderFlushLSN(), in.highestAckedCommitLSN(in.Decree.Change.Timeline))
+	return max(in.Decree.Change.End, in.oldLeaderFlushLSN(), in.highestAckedCommitLSN(in.Decree.Change.Timeline))
 }
 
 // oldLeaderFlushLSN returns the highest LSN that the former leader is known to have flushed. It uses
@@ -171,7 +175,7 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 // timeline counts too, because it may be that server at another address.
 func (in *Input) oldLeaderFlushLSN() lsn.LSN {
 	c := in.Decree.Change
-	end := max(c.End, in.Mark)
+	end := max(cmp.Or(c.Flushed, c.End), in.Mark)
 	old := in.nodeAt(c.Old)
 	unseen := c.End == 0 && (old == nil || old.Seen == 0)
 	for i := range in.Nodes {

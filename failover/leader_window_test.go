@@ -64,6 +64,23 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	}
 }
 
+func TestUnflushedWALDoesNotBlockASecondChoice(t *testing.T) {
+	for _, returned := range []bool{true, false} {
+		in := newReturnedLeaderInput()
+		in.setChange(Failover, Fence, "")
+		in.Acked, in.MaxLost = []lsn.Position{{Timeline: in.Decree.Timeline, LSN: 9000}}, 100
+		chosen := in.planFailover().Decree.Change
+		chosen.Phase, chosen.Target = Fence, ""
+		in.Decree.Change, in.Acked = chosen, nil
+		if !returned {
+			in.Nodes[0].Failed = "connection refused"
+		}
+		if s := in.selectPromotionTarget(); s.Blocked == returned {
+			t.Errorf("returned = %v: %+v", returned, s)
+		}
+	}
+}
+
 func TestWindowHoldsALeaderThatAnOperatorHasDemoted(t *testing.T) {
 	for _, demoted := range []bool{false, true} {
 		in := newReturnedLeaderInput()

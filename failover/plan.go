@@ -110,6 +110,8 @@ type Change struct {
 	Want     string  `json:"want,omitempty"` // the requested switchover target; "" for the best follower
 	// End is the highest LSN that the former leader is known to have written.
 	End lsn.LSN `json:"end"`
+	// Flushed is the highest LSN that it is known to have flushed. It is set only if End is beyond that.
+	Flushed lsn.LSN `json:"flushed,omitempty"`
 	// Sync is the former leader's last known synchronous replication state.
 	Sync Sync `json:"sync"`
 	// Returned lists the standbys that may have reconnected to the former leader just before it was
