@@ -66,7 +66,8 @@ func (a *AckedCommits) raiseAckedPositionLocked(p lsn.Position) {
 }
 
 // ForgetLostWAL lowers the highest position after the leader has crashed and recovered without it. A commit's
-// position can include WAL that was never flushed, for which reads and a later failover would wait in vain.
+// position can include WAL that was never flushed. No follower has that WAL, so it would send reads to the
+// leader, and count as a loss in a later failover.
 // Every commit that still exists is either covered by a health check after checkedAt, or by recent.
 func (a *AckedCommits) ForgetLostWAL(v *topology.View, now func() topology.Instant) {
 	a.mu.Lock()

@@ -179,6 +179,11 @@ func (c Conninfo) String() string {
 	return strings.Join(words, " ")
 }
 
+// With returns a copy of c in which the keyword has the given value.
+func (c Conninfo) With(name, value string) Conninfo {
+	return append(c.Without(name), Keyword{name, value})
+}
+
 // Without returns a copy of c without the named keywords.
 func (c Conninfo) Without(names ...string) Conninfo {
 	return slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool { return slices.Contains(names, k.Name) })

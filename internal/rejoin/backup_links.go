@@ -25,7 +25,7 @@ var (
 // withWarnings returns a connection string with which the leader sends warnings, whatever its client_min_messages is.
 func withWarnings(c pgops.Conninfo) pgops.Conninfo {
 	options := cmp.Or(c.Get("options"), os.Getenv("PGOPTIONS")) + " --client_min_messages=warning"
-	return append(c.Without("options"), pgops.Keyword{Name: "options", Value: strings.TrimSpace(options)})
+	return c.With("options", strings.TrimSpace(options))
 }
 
 // checkSkippedFiles reads the output of a pg_basebackup that has succeeded. It fails if the copy lacks data, and

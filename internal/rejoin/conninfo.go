@@ -30,7 +30,7 @@ func (s *leaderConn) runClientProgram(ctx context.Context, program, conninfoFlag
 // formatForProgram returns a connection string for a command line, so without its password. It names the
 // program, which could otherwise take the standby's name from PGAPPNAME or a service file.
 func formatForProgram(c pgops.Conninfo, program string) string {
-	c = append(c.Without("password", "application_name"), pgops.Keyword{Name: "application_name", Value: program})
+	c = c.Without("password").With("application_name", program)
 	for _, k := range networkTimeouts {
 		if c.Get(k.Name) == "" {
 			c = append(c, k)
@@ -97,7 +97,7 @@ func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
 		}
 	}
 	if file, err := filepath.Abs(c.Get("passfile")); err == nil && c.Get("passfile") != "" { // the server has another working directory
-		c = append(c.Without("passfile"), pgops.Keyword{Name: "passfile", Value: file})
+		c = c.With("passfile", file)
 	}
 	home, err := os.UserHomeDir()
 	if file := filepath.Join(home, ".pgpass"); err == nil && c.Get("password") == "" && c.Get("passfile") == "" {

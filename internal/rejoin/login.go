@@ -19,7 +19,7 @@ import (
 func (j *job) buildPrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
 	c := j.choosePrimaryConninfo(ctx, existingConninfo)
 	if name := c.Get("dbname"); j.major >= 17 && (name == "" || name == "replication") {
-		return append(c.Without("dbname"), pgops.Keyword{Name: "dbname", Value: j.leader.info.Get("dbname")})
+		return c.With("dbname", j.leader.info.Get("dbname"))
 	}
 	return c
 }
@@ -64,7 +64,7 @@ func (s *leaderConn) listPrimaryConninfos(existingConninfo string) (kept, source
 	}
 	kept = was.WithHost(host, source.Get("port"))
 	if name := source.Get("application_name"); name != "" {
-		kept = append(kept.Without("application_name"), pgops.Keyword{Name: "application_name", Value: name})
+		kept = kept.With("application_name", name)
 	}
 	return kept, source
 }
@@ -76,7 +76,7 @@ func (j *job) addPasswordIfFileIsNoUse(c pgops.Conninfo) pgops.Conninfo {
 	if password == "" || c.Get("password") != "" || !hasVariable(j.Env, "PGPASSWORD") && j.seesPasswordFile(c) {
 		return nil
 	}
-	return append(c.Without("passfile"), pgops.Keyword{Name: "password", Value: password})
+	return c.Without("passfile").With("password", password)
 }
 
 // seesPasswordFile is false if the server runs in another container, which lacks the file that c names.
@@ -101,11 +101,11 @@ func (j *job) canLogInAsServer(ctx context.Context, c pgops.Conninfo) bool {
 	case password != "":
 		extra = []string{"PGPASSWORD=" + password}
 	case !j.seesPasswordFile(c): // psql would find this process's
-		c = append(c.Without("passfile"), pgops.Keyword{Name: "passfile", Value: "/nonexistent"})
+		c = c.With("passfile", "/nonexistent")
 	}
-	c = append(asReplication(c.Without("dbname")), pgops.Keyword{Name: "dbname", Value: "replication"})
+	c = c.With("replication", "true").With("dbname", "replication")
 	cmd := j.buildServerCommand("psql", "--no-psqlrc", "--no-password", "--file="+os.DevNull, "--dbname="+formatForProgram(c, "psql"))
-	cmd.Path, _ = filepath.Abs(cmd.Path) // without it, the start fails
+	cmd.Path, _ = filepath.Abs(cmd.Path) // a relative Bin would be looked up in Dir; after an error, the command fails
 	cmd.Dir = j.data
 	_, err := j.runCommand(ctx, cmd, extra, "psql")
 	return err == nil
@@ -118,11 +118,7 @@ func (s *leaderConn) canLogIn(ctx context.Context, c pgops.Conninfo) bool {
 		return false
 	}
 	pgops.CloseConn(conn)
-	return (&leaderConn{Rejoin: s.Rejoin, conn: conn, info: asReplication(c)}).checkWithLibpq(ctx) == nil
-}
-
-func asReplication(c pgops.Conninfo) pgops.Conninfo {
-	return append(c.Without("replication"), pgops.Keyword{Name: "replication", Value: "true"})
+	return (&leaderConn{Rejoin: s.Rejoin, conn: conn, info: c.With("replication", "true")}).checkWithLibpq(ctx) == nil
 }
 
 // loginVariable matches the variables with which libpq finds passwords, certificates and services.
