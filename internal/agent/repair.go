@@ -165,6 +165,9 @@ func (r *repairer) isForeignChange(at time.Time) bool {
 
 func (r *repairer) carryOut(ctx context.Context, next action, why string) error {
 	s := &r.situation
+	if s.server.pid != 0 && !s.server.singleUser && !s.busy { // the repair may stop a postmaster that has accepted no login yet
+		r.recordServerEnv(s.server.pid, s.hasGuard && !s.server.writable && s.knowsLaterTimeline())
+	}
 	switch {
 	case next == verify:
 		return r.verifyNode(ctx)
@@ -202,9 +205,6 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		if err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, r.checkStart); err != nil {
 			return err
 		}
-	}
-	if s.server.pid != 0 && !s.server.singleUser && !s.busy { // the repair may stop a postmaster that has accepted no login yet
-		r.recordServerEnv(s.server.pid)
 	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {

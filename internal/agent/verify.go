@@ -126,7 +126,10 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
 	_, notInstalled := exec.LookPath("pgbackrest")
-	a.recordServerEnv(readServerState(a.Data).pid)
+	server := readServerState(a.Data)
+	if _, hasGuard := readGuard(a.Data, a.Node); server.writable || !hasGuard { // otherwise its repair decides
+		a.recordServerEnv(server.pid, false)
+	}
 	a.update(func(s *state) bool {
 		s.archiveMode = archiveMode
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
@@ -137,10 +140,20 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	return nil
 }
 
-func (a *agent) recordServerEnv(postmaster int) {
-	if env := pgproc.ReadEnvironment(postmaster); len(env) > 0 {
-		a.update(func(s *state) bool { s.serverEnv = env; return false })
+// recordServerEnv stores a postmaster's variables. A replaced leader that someone has started again has never
+// served with them, and a shell may lack those of its service.
+func (a *agent) recordServerEnv(postmaster int, isReplacedLeader bool) {
+	env := pgproc.ReadEnvironment(postmaster)
+	if len(env) == 0 {
+		return
 	}
+	a.update(func(s *state) bool {
+		if isReplacedLeader {
+			env = rejoiner.RestoreVariables(env, s.serverEnv)
+		}
+		s.serverEnv = env
+		return false
+	})
 }
 
 // mayBeOtherServer reports whether an error of verifyRunningServer may come from a server that accepts writes.

@@ -135,6 +135,11 @@ func (h *localServer) checkCanArchiveWith(command string, env []string) error {
 	return cmp.Or(h.checkSeesArchive(command, h.findServerRoot()), checkVariables("archive_command", command, env))
 }
 
+// expandCommand replaces the placeholders of an archive_command or a restore_command.
+func expandCommand(command, path, name string) string {
+	return strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
+}
+
 // runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.
 func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name string) error {
 	command, err := h.readCommand(ctx, setting)
@@ -155,7 +160,7 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	if path, err = filepath.Rel(h.data, path); err != nil { // commands may put a directory before %p
 		return err
 	}
-	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
+	command = expandCommand(command, path, name)
 	extra := []string{"PGBACKREST_ARCHIVE_ASYNC=n"} // in asynchronous mode, pgBackRest accepts only files in the data directory
 	if !hasVariable(h.Env, "PGDATA") {
 		extra = append(extra, "PGDATA="+h.data)

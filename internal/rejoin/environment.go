@@ -35,6 +35,19 @@ func (h *localServer) serverEnvironment() []string {
 	return h.Env
 }
 
+// RestoreVariables returns env with the variables that it lacks, and on which this process and the server's
+// earlier run agree. If that run is unknown, this process decides. Those for a login are left to the rejoin.
+func RestoreVariables(env, earlier []string) []string {
+	env = slices.Clone(env)
+	for _, variable := range os.Environ() {
+		name, _, _ := strings.Cut(variable, "=")
+		if !hasVariable(env, name) && !loginVariable.MatchString(name) && (len(earlier) == 0 || slices.Contains(earlier, variable)) {
+			env = append(env, variable)
+		}
+	}
+	return env
+}
+
 // runAsServer runs a program with the server's variables and extra.
 func (h *localServer) runAsServer(ctx context.Context, extra []string, program string, args ...string) error {
 	_, err := h.runCommand(ctx, h.buildServerCommand(program, args...), extra, program)

@@ -25,7 +25,7 @@ var alwaysSet = []string{
 // command nor env sets. The result is "" if there is none, or the command may read it from a file.
 func findUnsetVariable(command string, env []string) string {
 	var v shellVariables
-	v.addScript(command)
+	v.addScript(expandCommand(command, "./path", "000000010000000000000001"))
 	for _, name := range v.required {
 		if !v.readsFile && !slices.Contains(alwaysSet, name) && !hasVariable(env, name) && !slices.Contains(v.assigned, name) {
 			return name

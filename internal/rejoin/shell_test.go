@@ -42,6 +42,7 @@ func TestFindUnsetVariable(t *testing.T) {
 		"read -r DIR </etc/dir; cp %p $DIR":                               "",
 		"cp %p ${NOT_SET:-/archive}/%f":                                   "",
 		"NOT_SET=/archive; cp %p $NOT_SET/":                               "",
+		"d=$((9 %% 7)) && cp %p /a/$d/%f":                                 "",
 		"cp %p /archive/%f.$$ $(hostname)":                                "",
 	} {
 		if got := findUnsetVariable(command, []string{"SET="}); got != want {
