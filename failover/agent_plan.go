@@ -150,7 +150,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	case recent(r.foreignAt):
 		n.AgentProblem = "its agent's data directory belongs to another cluster, so it gets no orders; check agent.data"
 	case recent(r.seenOnServer) && r.serverLeaseUntil > now:
-		n.AgentProblem = "its agent runs but does not reach this proxy, so it gets no orders; check agent.proxies"
+		n.AgentProblem = "its agent runs but does not reach this proxy, so it gets no orders; check agent.proxies and its http_token"
 	}
 }
 

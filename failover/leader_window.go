@@ -44,7 +44,17 @@ func (in *Input) hasEveryRecord(has, flushed lsn.LSN) bool {
 func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
 	c := in.Decree.Change
 	return n != nil && n.Address == c.Old && c.Restored == "" && !in.hasRivalReplacedLeader() && !n.Dead && in.hasUsableWAL(n) &&
-		in.hasRestartedAsFollower(n) && in.hasEveryRecord(n.Received, in.oldLeaderFlushLSN())
+		in.hasRestartedAsFollower(n) && in.hasEveryRecord(n.Received, in.oldLeaderFlushLSN()) && !in.mayLackReplicatedCommit(n)
+}
+
+// mayLackReplicatedCommit reports whether the former leader lacks an acknowledged position that an unmeasured follower
+// may have. Its crash may have lost only unflushed WAL, but it may also come from a snapshot.
+func (in *Input) mayLackReplicatedCommit(old *Node) bool {
+	lacksAcked := in.oldLeaderEndLSN() > max(old.Received, in.oldLeaderFlushLSN())
+	return lacksAcked && !old.untouched && slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		stoppedEarlier := n.Down != 0 && n.Down < old.Led
+		return !n.Dead && !stoppedEarlier && (!n.isReachable() || n.Unread)
+	})
 }
 
 // isExcludedByPriority reports whether n has the priority never, unless it is such a leader, and has no successor.

@@ -26,8 +26,12 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	requireAll := func(in *Input) { in.RequireAll = true }
 	lacksWAL := func(in *Input) { in.Nodes[0].Wrote = 2000 }
 	partial := func(in *Input) { in.Nodes[0].Wrote, in.MaxLost = 8192, 1<<20 }
-	unflushed := func(in *Input) {
+	acked := func(in *Input) {
 		in.Acked, in.MaxLost = []lsn.Position{{Timeline: in.Decree.Timeline, LSN: 9000}}, 1<<20
+	}
+	unflushed := func(in *Input) { acked(in); in.Nodes[0].untouched = true }
+	stoppedAt := func(at topology.Instant) func(*Input) {
+		return func(in *Input) { in.Nodes[0].Led, in.Nodes[2].Down = 5, at }
 	}
 	lowLimit := func(in *Input) { in.MaxLost = 100 }
 	replayed := func(in *Input) { in.Nodes[1].Received, in.Nodes[1].Replayed = 2000, 2000 }
@@ -44,6 +48,10 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 		"require_all_followers, both":           {[]func(*Input){requireAll, partial, unflushed}, "n1:5432"},
 		"unflushed WAL beyond max_lost_bytes":   {[]func(*Input){unflushed, lowLimit}, "n1:5432"},
 		"lost WAL beyond max_lost_bytes":        {[]func(*Input){unflushed, lowLimit, lacksWAL}, ""},
+		"snapshot, follower stopped later":      {[]func(*Input){acked, lowLimit, stoppedAt(6)}, ""},
+		"snapshot, follower stopped earlier":    {[]func(*Input){acked, lowLimit, stoppedAt(4)}, "n1:5432"},
+		"snapshot, all measured":                {[]func(*Input){acked, lowLimit, func(in *Input) { in.Nodes[2].Failed = "" }}, "n1:5432"},
+		"snapshot, require_all_followers":       {[]func(*Input){acked, requireAll}, ""},
 		"never, partial record":                 {[]func(*Input){never, partial}, "n1:5432"},
 		"never, with a successor that cannot catch up": {[]func(*Input){never, func(in *Input) {
 			in.Nodes[1].Priority, in.Nodes[1].Received, in.Nodes[1].Replayed = 1, 900, 900
@@ -69,6 +77,7 @@ func TestUnflushedWALDoesNotBlockASecondChoice(t *testing.T) {
 		in := newReturnedLeaderInput()
 		in.setChange(Failover, Fence, "")
 		in.Acked, in.MaxLost = []lsn.Position{{Timeline: in.Decree.Timeline, LSN: 9000}}, 100
+		in.Nodes[0].untouched = true
 		chosen := in.planFailover().Decree.Change
 		chosen.Phase, chosen.Target = Fence, ""
 		in.Decree.Change, in.Acked = chosen, nil
