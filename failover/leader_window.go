@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // explainWindowHold returns why a maintenance window keeps the failed leader from being replaced, or "". The
@@ -52,8 +53,8 @@ func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
 func (in *Input) mayLackReplicatedCommit(old *Node) bool {
 	lacksAcked := in.oldLeaderEndLSN() > max(old.Received, in.oldLeaderFlushLSN())
 	return lacksAcked && !old.untouched && slices.ContainsFunc(in.Nodes, func(n Node) bool {
-		stoppedEarlier := n.Down != 0 && n.Down < old.Led
-		return !n.Dead && !stoppedEarlier && (!n.isReachable() || n.Unread)
+		failedEarlier := n.Answered+topology.Instant(in.Timeout) < old.Led
+		return !n.Dead && !failedEarlier && (!n.isReachable() || n.Unread)
 	})
 }
 

@@ -31,7 +31,7 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	}
 	unflushed := func(in *Input) { acked(in); in.Nodes[0].untouched = true }
 	stoppedAt := func(at topology.Instant) func(*Input) {
-		return func(in *Input) { in.Nodes[0].Led, in.Nodes[2].Down = 5, at }
+		return func(in *Input) { in.Nodes[0].Led, in.Nodes[2].Answered = 5+topology.Instant(in.Timeout), at }
 	}
 	lowLimit := func(in *Input) { in.MaxLost = 100 }
 	replayed := func(in *Input) { in.Nodes[1].Received, in.Nodes[1].Replayed = 2000, 2000 }
