@@ -53,6 +53,9 @@ func (a *agent) runArchiver(ctx context.Context) {
 
 func (a *agent) runArchiveCommands(ctx context.Context) {
 	a.repeatArchiveStep(ctx, func(s *state) error {
+		if s.env.last == nil { // the agent has just started
+			a.recordServerEnv(s.server)
+		}
 		return a.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout)
 	}, func(s *state, problem string) { s.archiveProblem = problem })
 }
@@ -114,7 +117,12 @@ func (s *state) hasHandedOver() bool {
 // an archive_command that hangs.
 func (a *agent) archiveKeptWAL(ctx context.Context, limit time.Duration) error {
 	done := make(chan error, 1)
-	go func() { done <- a.newRejoin("").ArchiveKeptWAL(ctx) }()
+	s, _ := a.snapshot()
+	job := a.newRejoin("")
+	if !s.server.writable { // a follower's variables archive nothing else, so nobody would notice that one is missing
+		job.Env = s.env.forFormerLeader()
+	}
+	go func() { done <- job.ArchiveKeptWAL(ctx) }()
 	select {
 	case err := <-done:
 		return err

@@ -39,6 +39,7 @@
 //	signal_watch.go  noticing an operator's own standby.signal
 //	server.go   reading the server's state; connections
 //	verify.go   proving that the data directory is the node's
+//	environment.go  choosing the variables of the server and its archive_command
 //	changes.go  noticing that another program works on it
 //	selftest.go the self-test
 //	restart.go  finding out whether the server would start again

@@ -165,8 +165,8 @@ func (r *repairer) isForeignChange(at time.Time) bool {
 
 func (r *repairer) carryOut(ctx context.Context, next action, why string) error {
 	s := &r.situation
-	if s.server.pid != 0 && !s.server.singleUser && !s.busy { // the repair may stop a postmaster that has accepted no login yet
-		r.recordServerEnv(s.server.pid, s.hasGuard && !s.server.writable && s.knowsLaterTimeline())
+	if !s.busy { // the repair may stop a postmaster that has accepted no login yet
+		r.recordServerEnv(s.server)
 	}
 	switch {
 	case next == verify:
@@ -326,7 +326,7 @@ func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
 	s, _ := a.snapshot()
 	return &rejoiner.Rejoin{
 		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
-		Env: s.serverEnv, Log: a.Log, NoSync: a.NoSync, Command: a.Command,
+		Env: s.serverVariables(), Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
 }
 

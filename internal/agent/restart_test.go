@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,35 +64,8 @@ func TestRepairRecordsTheVariablesOfAPostmasterThatItHasNotVerified(t *testing.T
 		r := (&agent{Options: Options{Data: t.TempDir(), Log: slog.New(slog.DiscardHandler)}}).newRepairer()
 		r.situation.server = serverState{pid: os.Getpid(), singleUser: singleUser}
 		must(t, r.carryOut(t.Context(), removeSignal, ""))
-		if s, _ := r.snapshot(); (len(s.serverEnv) == 0) != singleUser {
-			t.Errorf("single-user mode: %v; %d variables", singleUser, len(s.serverEnv))
-		}
-	}
-}
-
-func TestReplacedLeaderGetsBackTheVariablesThatItsStartLacked(t *testing.T) {
-	t.Setenv("BUCKET", "a") // the environment that the kernel reports for this process has neither
-	t.Setenv("PGPASSWORD", "of another role")
-	for name, c := range map[string]struct {
-		earlier        []string
-		timeline       uint32
-		writable, want bool
-	}{
-		"after a reboot":          {timeline: 2, want: true},
-		"had it":                  {earlier: []string{"BUCKET=a"}, timeline: 2, want: true},
-		"ran without it":          {earlier: []string{"OTHER=1"}, timeline: 2},
-		"the agent's differs":     {earlier: []string{"BUCKET=b"}, timeline: 2},
-		"was only restarted":      {earlier: []string{"BUCKET=a"}, timeline: 1},
-		"has served as it is now": {timeline: 2, writable: true},
-	} {
-		r := (&agent{Options: Options{Data: t.TempDir(), Log: slog.New(slog.DiscardHandler)}}).newRepairer()
-		r.update(func(s *state) bool { s.serverEnv = c.earlier; return false })
-		s := &r.situation
-		s.server, s.hasGuard, s.guard.Timeline, s.order.Timeline = serverState{pid: os.Getpid(), writable: c.writable}, true, 1, c.timeline
-		must(t, r.carryOut(t.Context(), removeSignal, ""))
-		now, _ := r.snapshot()
-		if slices.Contains(now.serverEnv, "BUCKET=a") != c.want || slices.Contains(now.serverEnv, "PGPASSWORD=of another role") {
-			t.Errorf("%s: wrong variables", name)
+		if s, _ := r.snapshot(); (len(s.env.last) == 0) != singleUser {
+			t.Errorf("single-user mode: %v; %d variables", singleUser, len(s.env.last))
 		}
 	}
 }

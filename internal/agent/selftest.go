@@ -66,7 +66,9 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 		return nodeErr
 	}
 	job := a.newRejoin("")
-	if now, _ := a.snapshot(); now.verified && now.server.ready {
+	now, _ := a.snapshot()
+	job.Env = now.env.last // the running server's, without those that its next start would add
+	if now.verified && now.server.ready {
 		if err := job.ForgetInterruptedRewind(); err != nil {
 			return err
 		}

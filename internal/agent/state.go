@@ -24,8 +24,7 @@ type state struct {
 	archiveMode string // as of the latest self-test that reached the server
 	linkGuard   bool   // the guard may be a symbolic link
 
-	// serverEnv is the environment that the server was last seen with. Its archive_command may need it.
-	serverEnv []string
+	env serverEnvironment
 
 	server        serverState
 	serverReadAt  time.Time // when the reading of server began

@@ -126,10 +126,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
 	_, notInstalled := exec.LookPath("pgbackrest")
-	server := readServerState(a.Data)
-	if _, hasGuard := readGuard(a.Data, a.Node); server.writable || !hasGuard { // otherwise its repair decides
-		a.recordServerEnv(server.pid, false)
-	}
+	a.recordServerEnv(readServerState(a.Data))
 	a.update(func(s *state) bool {
 		s.archiveMode = archiveMode
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
@@ -138,22 +135,6 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	a.replaced.Store(false)
 	a.claimDirectory()
 	return nil
-}
-
-// recordServerEnv stores a postmaster's variables. A replaced leader that someone has started again has never
-// served with them, and a shell may lack those of its service.
-func (a *agent) recordServerEnv(postmaster int, isReplacedLeader bool) {
-	env := pgproc.ReadEnvironment(postmaster)
-	if len(env) == 0 {
-		return
-	}
-	a.update(func(s *state) bool {
-		if isReplacedLeader {
-			env = rejoiner.RestoreVariables(env, s.serverEnv)
-		}
-		s.serverEnv = env
-		return false
-	})
 }
 
 // mayBeOtherServer reports whether an error of verifyRunningServer may come from a server that accepts writes.

@@ -36,12 +36,12 @@ func (h *localServer) serverEnvironment() []string {
 }
 
 // RestoreVariables returns env with the variables that it lacks, and on which this process and the server's
-// earlier run agree. If that run is unknown, this process decides. Those for a login are left to the rejoin.
-func RestoreVariables(env, earlier []string) []string {
+// run as the leader agree. If that run is unknown, this process decides. Those for a login are left to the rejoin.
+func RestoreVariables(env, led []string) []string {
 	env = slices.Clone(env)
 	for _, variable := range os.Environ() {
 		name, _, _ := strings.Cut(variable, "=")
-		if !hasVariable(env, name) && !loginVariable.MatchString(name) && (len(earlier) == 0 || slices.Contains(earlier, variable)) {
+		if !hasVariable(env, name) && !loginVariable.MatchString(name) && (len(led) == 0 || slices.Contains(led, variable)) {
 			env = append(env, variable)
 		}
 	}
