@@ -53,7 +53,7 @@ func (a *agent) runArchiver(ctx context.Context) {
 
 func (a *agent) runArchiveCommands(ctx context.Context) {
 	a.repeatArchiveStep(ctx, func(s *state) error {
-		if s.env.last == nil { // the agent has just started
+		if s.env.variables == nil { // the agent has just started
 			a.recordServerEnv(s.server)
 		}
 		return a.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout)
@@ -120,7 +120,7 @@ func (a *agent) archiveKeptWAL(ctx context.Context, limit time.Duration) error {
 	s, _ := a.snapshot()
 	job := a.newRejoin("")
 	if !s.server.writable { // a follower's variables archive nothing else, so nobody would notice that one is missing
-		job.Env = s.env.forFormerLeader()
+		job.Env = a.formerLeaderVariables(&s)
 	}
 	go func() { done <- job.ArchiveKeptWAL(ctx) }()
 	select {

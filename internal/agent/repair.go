@@ -326,7 +326,7 @@ func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
 	s, _ := a.snapshot()
 	return &rejoiner.Rejoin{
 		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
-		Env: s.serverVariables(), Log: a.Log, NoSync: a.NoSync, Command: a.Command,
+		Env: a.serverVariables(&s), Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
 }
 

@@ -64,8 +64,8 @@ func TestRepairRecordsTheVariablesOfAPostmasterThatItHasNotVerified(t *testing.T
 		r := (&agent{Options: Options{Data: t.TempDir(), Log: slog.New(slog.DiscardHandler)}}).newRepairer()
 		r.situation.server = serverState{pid: os.Getpid(), singleUser: singleUser}
 		must(t, r.carryOut(t.Context(), removeSignal, ""))
-		if s, _ := r.snapshot(); (len(s.env.last) == 0) != singleUser {
-			t.Errorf("single-user mode: %v; %d variables", singleUser, len(s.env.last))
+		if s, _ := r.snapshot(); (len(s.env.variables) == 0) != singleUser {
+			t.Errorf("single-user mode: %v; %d variables", singleUser, len(s.env.variables))
 		}
 	}
 }

@@ -67,7 +67,7 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	}
 	job := a.newRejoin("")
 	now, _ := a.snapshot()
-	job.Env = now.env.last // the running server's, without those that its next start would add
+	job.Env = now.env.variables // the running server's, without those that its next start would add
 	if now.verified && now.server.ready {
 		if err := job.ForgetInterruptedRewind(); err != nil {
 			return err

@@ -126,7 +126,6 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	}
 	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
 	_, notInstalled := exec.LookPath("pgbackrest")
-	a.recordServerEnv(readServerState(a.Data))
 	a.update(func(s *state) bool {
 		s.archiveMode = archiveMode
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
@@ -134,6 +133,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	})
 	a.replaced.Store(false)
 	a.claimDirectory()
+	a.recordServerEnv(readServerState(a.Data))
 	return nil
 }
 

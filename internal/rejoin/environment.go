@@ -35,19 +35,6 @@ func (h *localServer) serverEnvironment() []string {
 	return h.Env
 }
 
-// RestoreVariables returns env with the variables that it lacks, and on which this process and the server's
-// run as the leader agree. If that run is unknown, this process decides. Those for a login are left to the rejoin.
-func RestoreVariables(env, led []string) []string {
-	env = slices.Clone(env)
-	for _, variable := range os.Environ() {
-		name, _, _ := strings.Cut(variable, "=")
-		if !hasVariable(env, name) && !loginVariable.MatchString(name) && (len(led) == 0 || slices.Contains(led, variable)) {
-			env = append(env, variable)
-		}
-	}
-	return env
-}
-
 // runAsServer runs a program with the server's variables and extra.
 func (h *localServer) runAsServer(ctx context.Context, extra []string, program string, args ...string) error {
 	_, err := h.runCommand(ctx, h.buildServerCommand(program, args...), extra, program)
