@@ -39,7 +39,7 @@ func (in *Input) planFailover() Step {
 		next.Restored = evidence
 		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &next, "%s has returned without WAL of timeline %d, as after a restore", c.Old, c.Timeline)
 	}
-	var missing []string
+	var missing, held []string
 	tooEarly := in.isTooEarlyToDetach()
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -55,7 +55,7 @@ func (in *Input) planFailover() Step {
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return in.skipIfHung(i, Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver of " + n.Address + " to get a final LSN"})
 		case n.Unread && n.isReplayHeld() && in.hasTimeoutPassedSinceFence():
-			missing = append(missing, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
+			held = append(held, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
 		case n.Follower && !in.isReceiveLSNFinal(n) && !in.isOldLeaderDisputed():
 			return in.skipIfHung(i, Step{Phase: Measure, Node: n.Address, Why: "waiting for the final position of " + n.Address})
 		}
@@ -71,6 +71,9 @@ func (in *Input) planFailover() Step {
 	}
 	if len(missing) > 0 && in.RequireAll && !in.wouldHaveRemainedLeader(in.nodeAt(c.Old)) {
 		return in.newBlockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
+	}
+	if len(held) > 0 && in.RequireAll && !in.isBackWithFlushedWAL(in.nodeAt(c.Old)) {
+		return in.newBlockedStep("%s cannot be measured while its replay is delayed or paused, and failover.require_all_followers is set", strings.Join(held, ", "))
 	}
 	return in.selectPromotionTarget()
 }
@@ -133,6 +136,11 @@ func (in *Input) selectPromotionTarget() Step {
 	}
 	lost := bytesBehind(in.oldLeaderEndLSN(), source.Received)
 	if lost > in.MaxLost && !in.wouldHaveRemainedLeader(in.nodeAt(c.Old)) { // what it has not flushed exists nowhere
+		if in.isBackWithFlushedWAL(source) {
+			if n := in.findFollowerWithLackingCommit(source); n != nil {
+				return in.newBlockedStep("%s has returned without %d bytes of its WAL, which %s may have; failover.max_lost_bytes is %d", c.Old, lost, n.Address, in.MaxLost)
+			}
+		}
 		return in.newBlockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", source.Address, lost, c.Old, in.MaxLost)
 	}
 	return in.planCatchUpAndChoice(candidates, source, lost)

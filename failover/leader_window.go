@@ -43,19 +43,29 @@ func (in *Input) hasEveryRecord(has, flushed lsn.LSN) bool {
 // wouldHaveRemainedLeader reports whether n, which may be nil, is the former leader, and would lead again but for its
 // agent's standby.signal. The settings that restrict the choice of a successor must not keep it from that.
 func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
-	c := in.Decree.Change
-	return n != nil && n.Address == c.Old && c.Restored == "" && !in.hasRivalReplacedLeader() && !n.Dead && in.hasUsableWAL(n) &&
-		in.hasRestartedAsFollower(n) && in.hasEveryRecord(n.Received, in.oldLeaderFlushLSN()) && !in.mayLackReplicatedCommit(n)
+	return in.isBackWithFlushedWAL(n) && in.hasRestartedAsFollower(n) && in.findFollowerWithLackingCommit(n) == nil
 }
 
-// mayLackReplicatedCommit reports whether the former leader lacks an acknowledged position that an unmeasured follower
-// may have. Its crash may have lost only unflushed WAL, but it may also come from a snapshot.
-func (in *Input) mayLackReplicatedCommit(old *Node) bool {
-	lacksAcked := in.oldLeaderEndLSN() > max(old.Received, in.oldLeaderFlushLSN())
-	return lacksAcked && !old.untouched && slices.ContainsFunc(in.Nodes, func(n Node) bool {
-		failedEarlier := n.Answered+topology.Instant(in.Timeout) < old.Led
-		return !n.Dead && !failedEarlier && (!n.isReachable() || n.Unread)
-	})
+// isBackWithFlushedWAL reports whether n, which may be nil, is the former leader, and is a follower with all the WAL that it is known to have flushed.
+func (in *Input) isBackWithFlushedWAL(n *Node) bool {
+	c := in.Decree.Change
+	return n != nil && n.Address == c.Old && c.Restored == "" && !in.hasRivalReplacedLeader() && !n.Dead && in.hasUsableWAL(n) &&
+		in.hasEveryRecord(n.Received, in.oldLeaderFlushLSN())
+}
+
+// findFollowerWithLackingCommit returns an unreachable follower that may have an acknowledged position which the former
+// leader lacks, or nil. That server's crash may have lost only unflushed WAL, but it may also come from a snapshot.
+func (in *Input) findFollowerWithLackingCommit(old *Node) *Node {
+	if old.untouched || in.oldLeaderEndLSN() <= max(old.Received, in.oldLeaderFlushLSN()) {
+		return nil
+	}
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if failedEarlier := n.Seen+topology.Instant(in.Timeout) < old.Led; !n.isReachable() && !n.Dead && !failedEarlier {
+			return n
+		}
+	}
+	return nil
 }
 
 // isExcludedByPriority reports whether n has the priority never, unless it is such a leader, and has no successor.

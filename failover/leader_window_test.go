@@ -31,28 +31,33 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	}
 	unflushed := func(in *Input) { acked(in); in.Nodes[0].untouched = true }
 	stoppedAt := func(at topology.Instant) func(*Input) {
-		return func(in *Input) { in.Nodes[0].Led, in.Nodes[2].Answered = 5+topology.Instant(in.Timeout), at }
+		return func(in *Input) { in.Nodes[0].Led, in.Nodes[2].Seen = 5+topology.Instant(in.Timeout), at }
 	}
+	delayed := func(in *Input) { in.Nodes[2].Failed, in.Nodes[2].Unread, in.Nodes[2].Delayed = "", true, true }
+	unwatched := func(in *Input) { in.Nodes[0].Wrote, in.Decree.Change.End = 0, 0 }
 	lowLimit := func(in *Input) { in.MaxLost = 100 }
 	replayed := func(in *Input) { in.Nodes[1].Received, in.Nodes[1].Replayed = 2000, 2000 }
 	for name, c := range map[string]struct {
 		changes []func(*Input)
 		target  string
 	}{
-		"require_all_followers":                 {[]func(*Input){requireAll}, "n1:5432"},
-		"require_all_followers, lost WAL":       {[]func(*Input){requireAll, lacksWAL}, ""},
-		"require_all_followers, by request":     {[]func(*Input){requireAll, func(in *Input) { in.Nodes[0].demoted = true }}, ""},
-		"require_all_followers, partial record": {[]func(*Input){requireAll, partial}, "n1:5432"},
-		"require_all_followers, lost record":    {[]func(*Input){requireAll, partial, replayed}, ""},
-		"require_all_followers, unflushed WAL":  {[]func(*Input){requireAll, unflushed}, "n1:5432"},
-		"require_all_followers, both":           {[]func(*Input){requireAll, partial, unflushed}, "n1:5432"},
-		"unflushed WAL beyond max_lost_bytes":   {[]func(*Input){unflushed, lowLimit}, "n1:5432"},
-		"lost WAL beyond max_lost_bytes":        {[]func(*Input){unflushed, lowLimit, lacksWAL}, ""},
-		"snapshot, follower stopped later":      {[]func(*Input){acked, lowLimit, stoppedAt(6)}, ""},
-		"snapshot, follower stopped earlier":    {[]func(*Input){acked, lowLimit, stoppedAt(4)}, "n1:5432"},
-		"snapshot, all measured":                {[]func(*Input){acked, lowLimit, func(in *Input) { in.Nodes[2].Failed = "" }}, "n1:5432"},
-		"snapshot, require_all_followers":       {[]func(*Input){acked, requireAll}, ""},
-		"never, partial record":                 {[]func(*Input){never, partial}, "n1:5432"},
+		"require_all_followers":                             {[]func(*Input){requireAll}, "n1:5432"},
+		"require_all_followers, lost WAL":                   {[]func(*Input){requireAll, lacksWAL}, ""},
+		"require_all_followers, by request":                 {[]func(*Input){requireAll, func(in *Input) { in.Nodes[0].demoted = true }}, ""},
+		"require_all_followers, partial record":             {[]func(*Input){requireAll, partial}, "n1:5432"},
+		"require_all_followers, lost record":                {[]func(*Input){requireAll, partial, replayed}, ""},
+		"require_all_followers, unflushed WAL":              {[]func(*Input){requireAll, unflushed}, "n1:5432"},
+		"require_all_followers, both":                       {[]func(*Input){requireAll, partial, unflushed}, "n1:5432"},
+		"unflushed WAL beyond max_lost_bytes":               {[]func(*Input){unflushed, lowLimit}, "n1:5432"},
+		"lost WAL beyond max_lost_bytes":                    {[]func(*Input){unflushed, lowLimit, lacksWAL}, ""},
+		"snapshot, follower stopped later":                  {[]func(*Input){acked, lowLimit, stoppedAt(6)}, ""},
+		"snapshot, follower stopped earlier":                {[]func(*Input){acked, lowLimit, stoppedAt(4)}, "n1:5432"},
+		"snapshot, all measured":                            {[]func(*Input){acked, lowLimit, func(in *Input) { in.Nodes[2].Failed = "" }}, "n1:5432"},
+		"snapshot, require_all_followers":                   {[]func(*Input){acked, requireAll}, ""},
+		"unflushed WAL, delayed standby":                    {[]func(*Input){acked, lowLimit, delayed}, "n1:5432"},
+		"require_all_followers, delayed standby":            {[]func(*Input){requireAll, delayed, unwatched}, "n1:5432"},
+		"require_all_followers, delayed standby, no leader": {[]func(*Input){requireAll, delayed, func(in *Input) { in.Nodes[0].Failed = "gone" }}, ""},
+		"never, partial record":                             {[]func(*Input){never, partial}, "n1:5432"},
 		"never, with a successor that cannot catch up": {[]func(*Input){never, func(in *Input) {
 			in.Nodes[1].Priority, in.Nodes[1].Received, in.Nodes[1].Replayed = 1, 900, 900
 			in.Decree.Change.CatchUps = map[string]int64{"n2:5432": in.Wall - in.Timeout.Milliseconds()}
