@@ -60,7 +60,7 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 		})
 	}
 	settings, err := o.formatSettings()
-	if err != nil {
+	if err = cmp.Or(err, checkNotInDataDir(r.Data)); err != nil {
 		return err
 	}
 	r.Slot = cmp.Or(r.Slot, notInSlot.ReplaceAllString(strings.ToLower(o.Name), "_"))
@@ -76,6 +76,21 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 		}
 		return nil
 	})
+}
+
+// checkNotInDataDir fails for a directory, which may be missing, inside another server's. A rewind of that server
+// would delete it.
+func checkNotInDataDir(dir string) error {
+	path, err := filepath.Abs(dir)
+	for ; err == nil && path != filepath.Dir(path); path = filepath.Dir(path) {
+		if resolved, err := filepath.EvalSymlinks(path); err == nil {
+			path = resolved
+		}
+		if isDataDir(path) {
+			return fmt.Errorf("%s is inside the data directory %s: choose another place", dir, path)
+		}
+	}
+	return err
 }
 
 var errCopyRequested = errors.New("a new copy was requested")

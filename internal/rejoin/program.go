@@ -106,6 +106,9 @@ func failureReason(text string) string {
 			return strings.TrimSpace(line)
 		}
 	}
+	if last := lastLine(text); strings.HasSuffix(last, "contains errors") { // the lines before it name the settings
+		return strings.ReplaceAll(strings.TrimSpace(text), "\n", "; ")
+	}
 	return lastLine(text)
 }
 

@@ -1,0 +1,34 @@
+package rejoin
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestCloneRefusesADirectoryInsideAnotherServers(t *testing.T) {
+	root := t.TempDir()
+	must(t, os.MkdirAll(filepath.Join(root, "db1/pg_tblspc"), 0o700))
+	must(t, os.WriteFile(filepath.Join(root, "db1/PG_VERSION"), nil, 0o600))
+	must(t, os.Symlink("db1/pg_tblspc", filepath.Join(root, "link")))
+	for dir, refused := range map[string]bool{"db1/a/b": true, "db1/pg_tblspc": true, "link": true, "link/a": true, "db2": false, "db1/../db2/a": false} {
+		if err := checkNotInDataDir(root + "/" + dir); (err != nil) != refused {
+			t.Errorf("%s: %v", dir, err)
+		}
+	}
+	inner := filepath.Join(root, "db1/inner")
+	err := (&Rejoin{Data: inner}).Clone(t.Context(), CloneOptions{Name: "db2"})
+	if _, missing := os.Stat(inner); err == nil || !strings.Contains(err.Error(), "inside the data directory") || missing == nil {
+		t.Errorf("%v; the directory: %v", err, missing)
+	}
+}
+
+func TestFailureReasonNamesAWrongSetting(t *testing.T) {
+	const output = `LOG:  unrecognized configuration parameter "shared_bufers" in file "x" line 3
+FATAL:  configuration file "x" contains errors
+`
+	if got := failureReason(output); !strings.Contains(got, "shared_bufers") || strings.Contains(got, "\n") {
+		t.Error(got)
+	}
+}
