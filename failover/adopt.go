@@ -76,6 +76,9 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 			n.Follower, n.Unread, n.Timeline, n.History, n.Received, n.Wrote = true, false, c.Timeline, lsn.History{}, branch, 0
 			n.WasRival = false
 		}
+		if in.RequireAll && n.Unread && n.isReplayHeld() && n.Address != c.Old {
+			return n.Address + heldProblem
+		}
 	}
 	wasTarget := branch == c.Covered // this failover promoted it, before it was declared dead and revived
 	if why := before.explainSyncRiskOfBranch(branch); why != "" || wasTarget || in.isKnownServer(rival) {

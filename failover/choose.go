@@ -73,10 +73,12 @@ func (in *Input) planFailover() Step {
 		return in.newBlockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
 	}
 	if len(held) > 0 && in.RequireAll && !in.isBackWithFlushedWAL(in.nodeAt(c.Old)) {
-		return in.newBlockedStep("%s cannot be measured while its replay is delayed or paused, and failover.require_all_followers is set", strings.Join(held, ", "))
+		return in.newBlockedStep("%s"+heldProblem, strings.Join(held, ", "))
 	}
 	return in.selectPromotionTarget()
 }
+
+const heldProblem = " cannot be measured until you remove its apply delay or resume its replay, and failover.require_all_followers is set"
 
 // hungReceiverTimeouts is how many times Timeout a WAL receiver may neither stop nor receive anything.
 const hungReceiverTimeouts = 3
@@ -136,10 +138,8 @@ func (in *Input) selectPromotionTarget() Step {
 	}
 	lost := bytesBehind(in.oldLeaderEndLSN(), source.Received)
 	if lost > in.MaxLost && !in.wouldHaveRemainedLeader(in.nodeAt(c.Old)) { // what it has not flushed exists nowhere
-		if in.isBackWithFlushedWAL(source) {
-			if n := in.findFollowerWithLackingCommit(source); n != nil {
-				return in.newBlockedStep("%s has returned without %d bytes of its WAL, which %s may have; failover.max_lost_bytes is %d", c.Old, lost, n.Address, in.MaxLost)
-			}
+		if n := in.findFollowerWithLackingCommit(); n != nil {
+			return in.newBlockedStep("%s has returned without %d bytes of its WAL, which %s may have; failover.max_lost_bytes is %d", c.Old, lost, n.Address, in.MaxLost)
 		}
 		return in.newBlockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", source.Address, lost, c.Old, in.MaxLost)
 	}

@@ -256,7 +256,7 @@ func (in *Input) planRevive(address string) ([]Declaration, string, error) {
 // failover may be waiting for, or "" if there are none.
 func (in *Input) adviseDeclaringDead() string {
 	c := in.Decree.Change
-	if !in.Sync && !in.RequireAll {
+	if !in.Sync && !in.RequireAll && in.findFollowerWithLackingCommit() == nil {
 		return ""
 	}
 	var candidates []string

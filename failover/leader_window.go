@@ -43,7 +43,7 @@ func (in *Input) hasEveryRecord(has, flushed lsn.LSN) bool {
 // wouldHaveRemainedLeader reports whether n, which may be nil, is the former leader, and would lead again but for its
 // agent's standby.signal. The settings that restrict the choice of a successor must not keep it from that.
 func (in *Input) wouldHaveRemainedLeader(n *Node) bool {
-	return in.isBackWithFlushedWAL(n) && in.hasRestartedAsFollower(n) && in.findFollowerWithLackingCommit(n) == nil
+	return in.isBackWithFlushedWAL(n) && in.hasRestartedAsFollower(n) && in.findFollowerWithLackingCommit() == nil
 }
 
 // isBackWithFlushedWAL reports whether n, which may be nil, is the former leader, and is a follower with all the WAL that it is known to have flushed.
@@ -53,10 +53,11 @@ func (in *Input) isBackWithFlushedWAL(n *Node) bool {
 		in.hasEveryRecord(n.Received, in.oldLeaderFlushLSN())
 }
 
-// findFollowerWithLackingCommit returns an unreachable follower that may have an acknowledged position which the former
-// leader lacks, or nil. That server's crash may have lost only unflushed WAL, but it may also come from a snapshot.
-func (in *Input) findFollowerWithLackingCommit(old *Node) *Node {
-	if old.untouched || in.oldLeaderEndLSN() <= max(old.Received, in.oldLeaderFlushLSN()) {
+// findFollowerWithLackingCommit returns an unreachable follower that may have an acknowledged position which the returned
+// former leader lacks, or nil. That server's crash may have lost only unflushed WAL, but it may also come from a snapshot.
+func (in *Input) findFollowerWithLackingCommit() *Node {
+	old := in.nodeAt(in.Decree.Change.Old)
+	if !in.isBackWithFlushedWAL(old) || old.untouched || in.oldLeaderEndLSN() <= max(old.Received, in.oldLeaderFlushLSN()) {
 		return nil
 	}
 	for i := range in.Nodes {

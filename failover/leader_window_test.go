@@ -167,3 +167,17 @@ func TestWasNeverFlushed(t *testing.T) {
 		}
 	}
 }
+
+func TestBlockedReturnNamesTheFollower(t *testing.T) {
+	for _, returned := range []bool{true, false} {
+		in := newReturnedLeaderInput()
+		in.setChange(Failover, Fence, "")
+		in.Acked, in.MaxLost = []lsn.Position{{Timeline: in.Decree.Timeline, LSN: 9000}}, 100
+		if !returned {
+			in.Nodes[0].Failed = "connection refused"
+		}
+		if s, advice := in.planFailover(), in.adviseDeclaringDead(); !s.Blocked || strings.Contains(s.Why, "n3:5432") != returned || strings.Contains(advice, "n3:5432") != returned {
+			t.Errorf("returned = %v: %s; %s", returned, s.Why, advice)
+		}
+	}
+}
