@@ -596,3 +596,18 @@ func TestRivalKeepsItsFollowersUnlessTheLeaderAnswers(t *testing.T) {
 		}
 	}
 }
+
+func TestAdoptionRequiresADelayedStandbyAsAFailoverDoes(t *testing.T) {
+	for _, requireAll := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		w.promoteByHand(w.servers[2])
+		w.runFor(3 * w.settings.Timeout)
+		in := w.buildInput()
+		in.Decree.Change = in.newLeaderChange(Failover, "")
+		in.RequireAll, in.Nodes[1].Unread, in.Nodes[1].Delayed = requireAll, true, true
+		if why := in.explainUnadoptable(&in.Nodes[2]); (why != "") != requireAll {
+			t.Errorf("require_all_followers = %v: %q", requireAll, why)
+		}
+	}
+}
