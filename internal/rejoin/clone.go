@@ -83,11 +83,14 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 func checkNotInDataDir(dir string) error {
 	path, err := filepath.Abs(dir)
 	for ; err == nil && path != filepath.Dir(path); path = filepath.Dir(path) {
-		if resolved, err := filepath.EvalSymlinks(path); err == nil {
-			path = resolved
-		}
 		if isDataDir(path) {
 			return fmt.Errorf("%s is inside the data directory %s: choose another place", dir, path)
+		}
+		// A link can lead into a data directory, or out of one, as pg_wal does.
+		if target, err := filepath.EvalSymlinks(path); err == nil && target != path {
+			if err := checkNotInDataDir(target); err != nil {
+				return err
+			}
 		}
 	}
 	return err

@@ -12,7 +12,8 @@ func TestCloneRefusesADirectoryInsideAnotherServers(t *testing.T) {
 	must(t, os.MkdirAll(filepath.Join(root, "db1/pg_tblspc"), 0o700))
 	must(t, os.WriteFile(filepath.Join(root, "db1/PG_VERSION"), nil, 0o600))
 	must(t, os.Symlink("db1/pg_tblspc", filepath.Join(root, "link")))
-	for dir, refused := range map[string]bool{"db1/a/b": true, "db1/pg_tblspc": true, "link": true, "link/a": true, "db2": false, "db1/../db2/a": false} {
+	must(t, os.Symlink(t.TempDir(), filepath.Join(root, "db1/pg_wal")))
+	for dir, refused := range map[string]bool{"db1/a/b": true, "db1/pg_wal/a": true, "db1/pg_tblspc": true, "link": true, "link/a": true, "db2": false, "db1/../db2/a": false} {
 		if err := checkNotInDataDir(root + "/" + dir); (err != nil) != refused {
 			t.Errorf("%s: %v", dir, err)
 		}
