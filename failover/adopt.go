@@ -77,7 +77,7 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 			n.WasRival = false
 		}
 		if in.RequireAll && n.Unread && n.isReplayHeld() && n.Address != c.Old {
-			return n.Address + heldProblem
+			return explainHeldFollower(n)
 		}
 	}
 	wasTarget := branch == c.Covered // this failover promoted it, before it was declared dead and revived

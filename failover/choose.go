@@ -39,7 +39,8 @@ func (in *Input) planFailover() Step {
 		next.Restored = evidence
 		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &next, "%s has returned without WAL of timeline %d, as after a restore", c.Old, c.Timeline)
 	}
-	var missing, held []string
+	var missing []string
+	var held *Node
 	tooEarly := in.isTooEarlyToDetach()
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -55,7 +56,7 @@ func (in *Input) planFailover() Step {
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return in.skipIfHung(i, Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver of " + n.Address + " to get a final LSN"})
 		case n.Unread && n.isReplayHeld() && in.hasTimeoutPassedSinceFence():
-			held = append(held, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
+			held = n // do not wait for this follower: replaying its local WAL to the end may take hours
 		case n.Follower && !in.isReceiveLSNFinal(n) && !in.isOldLeaderDisputed():
 			return in.skipIfHung(i, Step{Phase: Measure, Node: n.Address, Why: "waiting for the final position of " + n.Address})
 		}
@@ -72,13 +73,20 @@ func (in *Input) planFailover() Step {
 	if len(missing) > 0 && in.RequireAll && !in.wouldHaveRemainedLeader(in.nodeAt(c.Old)) {
 		return in.newBlockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
 	}
-	if len(held) > 0 && in.RequireAll && !in.isBackWithFlushedWAL(in.nodeAt(c.Old)) {
-		return in.newBlockedStep("%s"+heldProblem, strings.Join(held, ", "))
+	if held != nil && in.RequireAll && !in.isBackWithFlushedWAL(in.nodeAt(c.Old)) {
+		return in.newBlockedStep("%s", explainHeldFollower(held))
 	}
 	return in.selectPromotionTarget()
 }
 
-const heldProblem = " cannot be measured until you remove its apply delay or resume its replay, and failover.require_all_followers is set"
+// explainHeldFollower returns why a follower that has not read its WAL blocks a leader change.
+func explainHeldFollower(n *Node) string {
+	remedy := "remove its apply delay or resume its replay"
+	if n.HasTarget { // resuming would promote it
+		remedy = "remove its recovery target and restart it"
+	}
+	return n.Address + " cannot be measured until you " + remedy + ", and failover.require_all_followers is set"
+}
 
 // hungReceiverTimeouts is how many times Timeout a WAL receiver may neither stop nor receive anything.
 const hungReceiverTimeouts = 3

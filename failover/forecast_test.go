@@ -213,3 +213,21 @@ func TestAdviceIfOnlyADeadLeaderHadTheTimeline(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestForecastWithADelayedStandbyOfABusyLeader(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.runUntilStable()
+	in := w.buildInput()
+	in.Nodes[2].Delayed, in.Nodes[2].Still = true, in.Now
+	if f := in.forecastFailover(w.servers[0].received); f.Leader != "n2:5432" {
+		t.Errorf("%+v", f)
+	}
+}
+
+func TestStandbyAtARecoveryTargetIsNotToBeResumed(t *testing.T) {
+	for _, hasTarget := range []bool{false, true} {
+		if why := explainHeldFollower(&Node{HasTarget: hasTarget}); strings.Contains(why, "resume") == hasTarget {
+			t.Error(why)
+		}
+	}
+}
