@@ -80,7 +80,7 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	if n.insideRecord && n.isReachable() { // its WAL receiver may count as streaming
 		return "the server " + splitRecordProblem
 	}
-	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
+	if !n.isReachable() || !n.Follower || n.Streaming || n.isReplayHeldOnPurpose() || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
 		return ""
 	}
 	// A leader that has refused this proxy's login may have been restored, and must not be copied over its followers.

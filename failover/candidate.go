@@ -85,7 +85,7 @@ func (n *Node) updateHealthSigns(was *Node) {
 		n.Restarts = [2]topology.Instant{n.Seen, was.Restarts[0]}
 	}
 	switch {
-	case !n.Follower || n.Held || n.Delayed || n.Replayed >= n.Received:
+	case !n.Follower || n.isReplayHeldOnPurpose() || n.Replayed >= n.Received:
 		n.Stalled = 0
 	case was.Stalled != 0 && n.Replayed == was.Replayed:
 		n.Stalled = was.Stalled

@@ -52,7 +52,7 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 		n.Refused = maps.Clone(n.Refused)
 		delete(n.Refused, StopReceiver)
 		n.Seen, n.Quieted, n.Receiving, n.Streaming, n.CatchUpFrom = min(n.Seen, 1)*in.Now, true, false, false, ""
-		if n.Held || n.Delayed {
+		if n.isReplayHeldOnPurpose() {
 			n.Still = min(n.Still, in.Since) // it receives WAL until the leader is lost
 		}
 		n.Recovered = 0 // the wait for a silent leader does not change the outcome

@@ -199,7 +199,7 @@ func (in *Input) isReceiveLSNFinal(n *Node) bool {
 	// receiving. The WAL receiver of one that has diverged may wait for ever, without streaming.
 	// A recovery conflict is waited for, so that the follower cannot confirm the old leader's commits later.
 	diverged := n.Receiving && !n.Streaming && n.Timeline < in.Decree.Timeline
-	if n.Refused[StopReceiver] == "" && !(n.Held || n.Delayed) && !diverged {
+	if n.Refused[StopReceiver] == "" && !n.isReplayHeldOnPurpose() && !diverged {
 		return !n.Receiving
 	}
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4 && (!n.Unread || in.hasReplayStopped(n))

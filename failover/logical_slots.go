@@ -62,7 +62,7 @@ func (in *Input) listMissingSlots(leader, follower *Node) []string {
 // countFailoverSlots returns the number of failover slots that count in a candidate's favour. Unlike listMissingSlots,
 // it works for a coordinator that has never seen the failed leader, and for a follower that cascades in order to catch up.
 func (in *Input) countFailoverSlots(n *Node) (count int) {
-	if n.Delayed || n.Held || bytesBehind(max(in.Decree.Change.End, n.Received), n.Replayed) > maxSwitchoverLag {
+	if n.isReplayHeldOnPurpose() || bytesBehind(max(in.Decree.Change.End, n.Received), n.Replayed) > maxSwitchoverLag {
 		return 0 // its promotion can take long
 	}
 	old := in.nodeAt(in.Decree.Change.Old)

@@ -166,7 +166,10 @@ func (n *Node) awaitsFirstHealthCheck() bool { return n.Seen == 0 && n.Failed ==
 
 // isReplayHeld reports whether replay stands still for a reason that is no fault of the follower. It then
 // ignores a new primary_conninfo, and does not reconnect its WAL receiver.
-func (n *Node) isReplayHeld() bool { return n.Held || n.Delayed || n.Conflicted }
+func (n *Node) isReplayHeld() bool { return n.isReplayHeldOnPurpose() || n.Conflicted }
+
+// isReplayHeldOnPurpose reports whether replay is paused or delayed.
+func (n *Node) isReplayHeldOnPurpose() bool { return n.Held || n.Delayed }
 
 // lastProgress returns when a follower that does not stream last started, streamed, received or replayed.
 func (n *Node) lastProgress() topology.Instant { return max(n.Began, n.Alone, n.Still, n.Calm) }
