@@ -62,15 +62,13 @@ func (a *agent) formerLeaderVariables(s *state) []string {
 
 // addLostVariables returns env with those of own that it lacks and that are named in ledWith. A nil env stays nil.
 func addLostVariables(env, own, ledWith []string) []string {
-	has, env := listVariableNames(env), slices.Clone(env)
-	for _, variable := range own {
-		name, _, _ := strings.Cut(variable, "=")
-		mayBeForOtherRole := name == "PGPASSWORD" || name == "PGPASSFILE"
-		if env != nil && slices.Contains(ledWith, name) && !slices.Contains(has, name) && !mayBeForOtherRole {
-			env = append(env, variable)
-		}
+	if env == nil {
+		return nil
 	}
-	return env
+	return rejoiner.AddMissingVariables(env, own, func(name string) bool {
+		mayBeForOtherRole := name == "PGPASSWORD" || name == "PGPASSFILE"
+		return slices.Contains(ledWith, name) && !mayBeForOtherRole
+	})
 }
 
 func listVariableNames(env []string) (names []string) {

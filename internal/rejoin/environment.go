@@ -67,6 +67,17 @@ func hasVariable(env []string, name string) bool {
 	return slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, name+"=") })
 }
 
+// AddMissingVariables returns a copy of env with each wanted variable of own that env lacks.
+func AddMissingVariables(env, own []string, isWanted func(name string) bool) []string {
+	env = slices.Clone(env)
+	for _, variable := range own {
+		if name, _, _ := strings.Cut(variable, "="); isWanted(name) && !hasVariable(env, name) {
+			env = append(env, variable)
+		}
+	}
+	return env
+}
+
 // checkVariables fails if the command in a setting uses a variable that env lacks.
 func checkVariables(setting, command string, env []string) error {
 	if name := findUnsetVariable(command, env); name != "" {

@@ -128,10 +128,5 @@ var loginVariable = regexp.MustCompile(`^(?:PG(?:PASS|SSL|GSS|KRB|CHANNELBINDING
 // server's PGPASSWORD is dropped, because it would override a password file.
 func addLoginVariables(serverEnv, own []string) []string {
 	env := slices.DeleteFunc(slices.Clone(serverEnv), func(variable string) bool { return strings.HasPrefix(variable, "PGPASSWORD=") })
-	for _, variable := range own {
-		if name, _, _ := strings.Cut(variable, "="); loginVariable.MatchString(name) && !hasVariable(env, name) {
-			env = append(env, variable)
-		}
-	}
-	return env
+	return AddMissingVariables(env, own, loginVariable.MatchString)
 }
