@@ -74,6 +74,28 @@ func TestRejoinRefuses(t *testing.T) {
 	}
 }
 
+func TestSupersededSourceIsRefused(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	must(t, r.Follow(soon(t), ""))
+	query(t, s.leader, "ALTER SYSTEM SET default_transaction_read_only = on")
+	must(t, r.Follow(soon(t), "")) // a leader may be read-only on purpose
+
+	query(t, s.node, "SELECT pg_promote()")
+	for _, err := range []error{r.Follow(soon(t), ""), r.Clone(soon(t), CloneOptions{Replace: true})} {
+		if err == nil || !strings.Contains(err.Error(), "seems to be a former leader") {
+			t.Fatalf("got %v", err)
+		}
+	}
+	if query(t, s.node, "SELECT pg_is_in_recovery()") != "f" {
+		t.Fatal("the server no longer leads")
+	}
+	query(t, s.leader, "ALTER SYSTEM RESET default_transaction_read_only")
+	must(t, r.Follow(soon(t), "")) // as after a promotion by hand
+	s.checkFollows()
+}
+
 // The next run detects an interrupted rewind, replaces the data directory, and keeps the server's
 // local files.
 func TestRejoinAfterInterruptedRewind(t *testing.T) {

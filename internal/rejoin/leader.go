@@ -39,13 +39,9 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer, info pgops.C
 	if err != nil {
 		return nil, err
 	}
-	if s.slot == "" {
-		s.slot, err = h.readSetting(ctx, "primary_slot_name")
-	}
-	if err == nil && (notInSlot.MatchString(s.slot) || len(s.slot) > 63) {
-		err = fmt.Errorf("invalid replication slot name %q: use at most 63 lower-case letters, digits and underscores", s.slot)
-	}
-	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.checkIsOtherServer, s.readHistory} {
+	for _, f := range []func(context.Context, *localServer) error{
+		s.checkCompatible, s.checkPrivileges, s.checkIsOtherServer, s.chooseSlot, s.readHistory, s.checkIsNotSuperseded,
+	} {
 		if err == nil {
 			err = f(ctx, h)
 		}
@@ -155,6 +151,29 @@ func (s *leaderConn) readHistory(ctx context.Context, _ *localServer) (err error
 		return s.historyText, err
 	})
 	return err
+}
+
+// checkIsNotSuperseded fails if the source looks like the server's own former leader: the proxies have made it read-only,
+// and the server knows a later timeline. That timeline alone proves nothing, because the server may have been promoted by hand.
+func (s *leaderConn) checkIsNotSuperseded(ctx context.Context, h *localServer) error {
+	if s.LeaderTimeline != 0 { // the proxies have named the leader
+		return nil
+	}
+	var conf []byte
+	if err := s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, 0, (pg_stat_file($1, true)).size, true)", autoConf).Scan(&conf); err != nil {
+		return err
+	}
+	if findReadOnlyOverride(conf) != "on" {
+		return nil
+	}
+	files, _ := os.ReadDir(h.path("pg_wal")) // a later check reports a missing volume
+	for _, file := range files {
+		if later := parseTimelineOfFile(file.Name()); later > s.history.current() {
+			return fmt.Errorf("the source server seems to be a former leader: it is read-only and on timeline %d, and %s has timeline %d; "+
+				"if it is the right one, run ALTER SYSTEM RESET default_transaction_read_only on it", s.history.current(), h.data, later)
+		}
+	}
+	return nil
 }
 
 // ensureTimelineCheckpoint hastens the leader's first checkpoint after its promotion, which is spread over minutes.

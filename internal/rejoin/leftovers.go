@@ -17,12 +17,17 @@ func (r *Rejoin) HasLeftovers() bool {
 
 func hasReadOnlyOverride(data string) bool {
 	conf, _ := os.ReadFile(filepath.Join(data, autoConf)) // the file is optional
+	return findReadOnlyOverride(conf) != ""
+}
+
+// findReadOnlyOverride returns the value of default_transaction_read_only in a postgresql.auto.conf, or "".
+func findReadOnlyOverride(conf []byte) (value string) {
 	for line := range strings.Lines(string(conf)) {
 		if m := settingLine.FindStringSubmatch(line); m != nil && strings.EqualFold(m[1], "default_transaction_read_only") {
-			return true
+			value = m[2]
 		}
 	}
-	return false
+	return value
 }
 
 // HasUnarchivedWAL reports whether files in pg_wal wait for the server's archiver.

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,23 @@ const temporarySlot = "'lsnproxy_rejoin_' || pg_backend_pid()"
 
 // slotInterval is how often the slot is advanced or checked while a rejoin waits.
 const slotInterval = time.Second
+
+// chooseSlot uses the server's own replication slot, unless another was requested. That one must be unused.
+func (s *leaderConn) chooseSlot(ctx context.Context, h *localServer) error {
+	own, err := h.readSetting(ctx, "primary_slot_name")
+	if err != nil {
+		return err
+	}
+	if s.slot = cmp.Or(s.slot, own); notInSlot.MatchString(s.slot) || len(s.slot) > 63 {
+		return fmt.Errorf("invalid replication slot name %q: use at most 63 lower-case letters, digits and underscores", s.slot)
+	}
+	var active bool
+	err = s.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND active)", s.slot).Scan(&active)
+	if active && s.slot != own {
+		return fmt.Errorf("another server uses the replication slot %s", s.slot)
+	}
+	return err
+}
 
 // reserveWAL makes the leader retain WAL from its last checkpoint onward, using the server's slot
 // or else a temporary one. A slot that retains no WAL is recreated.

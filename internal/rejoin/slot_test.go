@@ -98,6 +98,11 @@ func TestAnotherFollowersProgressInTheSlotDoesNotCount(t *testing.T) {
 	})
 	r := s.newRejoin()
 	r.Slot, r.Timeout = taken, 2*time.Second
+	if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), "another server uses") {
+		t.Errorf("got %v", err)
+	}
+	// The server's own slot may be active because of a dead connection.
+	must(t, s.node.WriteFile(autoConf, []byte(formatSetting("primary_slot_name", taken))))
 	if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), "is not streaming") {
 		t.Errorf("got %v", err)
 	}
