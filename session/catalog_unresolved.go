@@ -25,6 +25,7 @@ type unclassifiedStatements struct {
 	size                int
 	overflow            route.Class // combined classification, from a keyword scan, of the statements that were too large to store
 	endedWithDiscardAll bool        // the last statement was DISCARD ALL
+	discardedSequences  bool        // DISCARD SEQUENCES has followed the last statement
 	catalogLoad         uint64      // sequence number of the catalog load that is needed to classify the statements
 	// addedInTxn is set if some of the statements ran in the current transaction. A catalog load
 	// can see that transaction's DDL only after the transaction ends.
@@ -54,7 +55,8 @@ func (s *session) catalogReloadMayClassify(c *route.Class) bool {
 		return true
 	// A catalog load may be in progress, or the statement's relations may be being looked up.
 	case d.Catalog() == nil, !c.Unknown():
-		return c.Unknown() || d.HasNativeFunctions() || s.ddlCatalogLoad > d.LastLoad().Load
+		// Until then every write seems to call nextval, and that pin would outlast the load.
+		return c.Unknown() || s.isPinnedByNextval(c) || d.HasNativeFunctions() || s.ddlCatalogLoad > d.LastLoad().Load
 	}
 	load, wanted := d.ReloadForUnknownFunction()
 	s.cycle.resolvingLoad = max(s.cycle.resolvingLoad, load)
@@ -84,7 +86,7 @@ func (s *session) settingsToQueryNow(sets string) string {
 func (s *session) saveUnclassifiedStatements() {
 	c := &s.cycle
 	failed := c.failedWithoutEffect() && !c.class.Multi && s.txnStatus == wire.Idle
-	if c.hasBind && !(failed && !(c.class.Nextval && s.user.usesCurrval.Load())) { // the effect of nextval survives a failure
+	if c.hasBind && (!failed || s.isPinnedByNextval(&c.class)) { // the effect of nextval survives a failure
 		if s.unresolved == nil {
 			s.unresolved = &unclassifiedStatements{texts: make(map[string]unclassifiedStatementInfo)}
 		}
@@ -108,7 +110,7 @@ func (s *session) saveUnclassifiedStatements() {
 
 // add stores a statement's text, and reports whether it fit within the size limit.
 func (u *unclassifiedStatements) add(text string, info unclassifiedStatementInfo) bool {
-	u.endedWithDiscardAll = false
+	u.endedWithDiscardAll, u.discardedSequences = false, false
 	if _, ok := u.texts[text]; ok {
 		return true
 	}
@@ -217,7 +219,7 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *ro
 	all.class.ScopedPin &^= u.overflow.Pin
 	all.class.Sets = route.Union(all.class.Sets, u.overflow.Sets)
 	all.class.Nextval = all.class.Nextval || u.overflow.Unknown()
-	if all.class.Nextval && s.user.usesCurrval.Load() {
+	if s.isPinnedByNextval(&all.class) && !u.discardedSequences {
 		all.class.Pin |= route.PinSequence
 	}
 	if u.endedWithDiscardAll {

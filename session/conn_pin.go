@@ -61,7 +61,7 @@ func (s *session) pinConnForSessionState(class *route.Class) {
 		pin &= checkablePins | class.ScopedPin&lastingPins
 	}
 	// A failure does not undo nextval.
-	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnclassifiedStatements()) {
+	if s.isPinnedByNextval(class) && s.onLeader && (s.cycle.resolvedNextval || !s.batchHasUnclassifiedStatements()) {
 		pin |= route.PinSequence
 	}
 	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnclassifiedStatements() {
@@ -232,6 +232,8 @@ func (s *session) recordDeallocateOrDiscard(class *route.Class) {
 	}
 	if class.Frees&route.PinSequence != route.PinNone && s.cycle.hasExecute && !failed && !class.Multi {
 		s.serverConn.Writer = 0
-		s.setPinReasons(s.pins &^ route.PinSequence)
+		if s.setPinReasons(s.pins &^ route.PinSequence); s.unresolved != nil {
+			s.unresolved.discardedSequences = true
+		}
 	}
 }

@@ -15,6 +15,11 @@ import (
 // statement outside a transaction. From then on, any statement that may call nextval pins the
 // sessions of that role in that database.
 
+// isPinnedByNextval reports whether a statement of the given class pins the session for currval and lastval.
+func (s *session) isPinnedByNextval(class *route.Class) bool {
+	return class.Nextval && s.user.usesCurrval.Load()
+}
+
 // sequenceResetSQL returns the queries to send before the batch to clear the currval and lastval
 // state that another session left on the connection. It returns nil if none are needed or the
 // transaction has failed.

@@ -18,6 +18,16 @@ func createSerialTable(t *testing.T, name string) {
 	t.Cleanup(func() { _, _ = conn.Exec(context.Background(), "drop table "+name) })
 }
 
+// showPinsAfterCatalogLoad returns why the session is pinned, once it no longer waits for the catalog.
+func showPinsAfterCatalogLoad(t *testing.T, r *rawClient) (pins string) {
+	t.Helper()
+	eventually(t, "the catalog is loaded", func() bool {
+		pins = r.showVariable("pinned")
+		return !strings.Contains(pins, "definitions")
+	})
+	return pins
+}
+
 // TestSequenceValueIsolation checks that currval and lastval never return another session's value.
 func TestSequenceValueIsolation(t *testing.T) {
 	t.Parallel()
@@ -48,7 +58,7 @@ func TestSequenceValuePinsSession(t *testing.T) {
 		r.expect(query(fmt.Sprintf("insert into seq_own(a) values ('%d')", i)), "CommandComplete INSERT 0 1", "ReadyForQuery I")
 	}
 	for i, r := range sessions {
-		if got := r.showVariable("pinned"); got != "sequence" {
+		if got := showPinsAfterCatalogLoad(t, r); got != "sequence" {
 			t.Errorf("pinned by %q", got)
 		}
 		r.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
@@ -58,7 +68,7 @@ func TestSequenceValuePinsSession(t *testing.T) {
 	}
 	for i, end := range []string{"discard sequences", "discard all"} {
 		sessions[i].exchange(query(end))
-		if got := sessions[i].showVariable("pinned"); got != "" {
+		if got := showPinsAfterCatalogLoad(t, sessions[i]); got != "" {
 			t.Errorf("pinned by %q after %s", got, end)
 		}
 		sessions[i].expect(query("select lastval()"), "RowDescription", "ErrorResponse 55000 lastval is not yet defined in this session", "ReadyForQuery I")
@@ -192,6 +202,49 @@ func TestReadsDoNotPinForSequences(t *testing.T) {
 		_ = r.conn.Close()
 		if got := p.dialRaw(t, nil).firstRow("select lastval()"); !strings.Contains(got, "ErrorResponse 55000") {
 			t.Errorf("after %s, another client gets %s", sql, got)
+		}
+	}
+}
+
+// While the catalog is reloaded, as after DDL or a leader change, no table is known to lack a sequence.
+func TestCatalogReloadPinsOnlyForRealSequences(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table plain (n int); create table numbered (id serial)", func(s *settings) { s.pool.Size = 12 })
+	p.dialRaw(t, nil).exchange(query("select lastval()"))
+	const plain, numbered = "insert into plain values (1)", "insert into numbered default values"
+	cases := []struct {
+		requests [][]string // the statements before each Sync
+		want     string
+	}{
+		{[][]string{{plain}}, ""},
+		{[][]string{{plain, plain}}, ""},
+		{[][]string{{"begin", plain}, {"commit"}}, ""},
+		{[][]string{{numbered}, {"discard sequences"}}, ""},
+		{[][]string{{numbered}}, "sequence"},
+		{[][]string{{plain, numbered}}, "sequence"},
+		{[][]string{{plain, "select nextval('numbered_id_seq')"}}, "sequence"},
+		{[][]string{{"discard sequences"}, {"begin", numbered}, {"commit"}}, "sequence"},
+	}
+	locker := connectDirect(t, c.Leader())
+	mustExec(t, locker, "begin", "lock table pg_catalog.pg_policy") // blocks catalog loads
+	p.dialRaw(t, nil).mustRun("create table other (n int)")
+	var clients []*rawClient
+	for _, c := range cases {
+		r := p.dialRaw(t, nil)
+		clients = append(clients, r)
+		for _, statements := range c.requests {
+			if got := fmt.Sprint(r.exchange(pipelineTurn(statements...))); strings.Contains(got, "ErrorResponse") {
+				t.Fatal(statements, got)
+			}
+		}
+	}
+	mustExec(t, locker, "rollback")
+	for i, c := range cases {
+		if got := showPinsAfterCatalogLoad(t, clients[i]); got != c.want {
+			t.Errorf("%q: pinned by %q, want %q", c.requests, got, c.want)
+		}
+		if got := clients[i].firstRow("select lastval()"); strings.Contains(got, "55000") != (c.want == "") {
+			t.Errorf("%q: lastval gives %s", c.requests, got)
 		}
 	}
 }

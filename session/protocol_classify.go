@@ -171,10 +171,12 @@ func (s *session) mayHaveBeenReadDifferently(st *statement) bool {
 // those of the prepared statements that an EXECUTE runs.
 func (s *session) adjustClassForSessionState(c *route.Class, text []byte, catalog *route.Catalog) {
 	if len(text) > maxQueryLen { // no catalog will help, so the text must not be saved for one
+		s.cycle.resolvedNextval = s.cycle.resolvedNextval || c.Nextval
 		return
 	}
-	s.handleObjectsMissingFromCatalog(c, text, catalog)
+	saved := s.handleObjectsMissingFromCatalog(c, text, catalog)
 	s.mergeClassesOfExecuteTargets(c)
+	s.cycle.resolvedNextval = s.cycle.resolvedNextval || c.Nextval && !saved
 	if c.Dynamic { // dynamic SQL may change any setting, so query them afterwards
 		c.Sets = route.Union(c.Sets, route.AnySetting)
 	}
@@ -185,24 +187,25 @@ func (s *session) adjustClassForSessionState(c *route.Class, text []byte, catalo
 // missing relations, and saves the statement to be classified again if a newer catalog may help.
 // The last argument is the catalog that produced the classification c; a newer catalog may have
 // been loaded since.
-func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, names *route.Catalog) {
+func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, names *route.Catalog) (saved bool) {
 	if c.Unseen != "" {
 		s.db.LoadRelations(c)
 	} else if c.Reason == route.ReasonUnknownRelation && s.pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
 		s.db.ReloadForUnknownRelation() // the relation may have been created by DDL that bypassed this proxy
 	}
 	if !c.Unknown() && !s.lacksRelationInfo(c) {
-		return
+		return false
 	}
-	if s.catalogReloadMayClassify(c) || s.db.CatalogOrBuiltin() != names {
+	if saved = s.catalogReloadMayClassify(c) || s.db.CatalogOrBuiltin() != names; saved {
 		if s.cycle.unresolved == nil {
 			s.cycle.unresolved = make(map[string]unclassifiedStatementInfo)
 		}
-		if _, saved := s.cycle.unresolved[string(text)]; !saved { // the lookup does not copy the text
+		if _, ok := s.cycle.unresolved[string(text)]; !ok { // the lookup does not copy the text
 			s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{reading: s.readingOf(isASCII(text)), changesSchema: c.Schema, changesDefaults: c.Defaults}
 		}
 	}
 	c.Sets = route.Union(c.Sets, route.AnySetting)
+	return saved
 }
 
 // lacksRelationInfo reports whether the catalog may lack the triggers and views of the relations

@@ -130,8 +130,9 @@ type batchInfo struct {
 	blocked  route.Fingerprint // fingerprint of the batch's first statement that an administrator has blocked, if any
 
 	// statements whose effects are unknown until the catalog is reloaded, keyed by SQL text
-	unresolved    map[string]unclassifiedStatementInfo
-	resolvingLoad uint64 // sequence number of the catalog load that is needed to classify the batch's statements, if known
+	unresolved      map[string]unclassifiedStatementInfo
+	resolvingLoad   uint64 // sequence number of the catalog load that is needed to classify the batch's statements, if known
+	resolvedNextval bool   // a statement that is not in unresolved may call nextval
 }
 
 // reset clears the state for the next batch, but keeps the capacity of the steps slice.
