@@ -150,7 +150,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	case recent(r.foreignAt):
 		n.AgentProblem = "its agent's data directory belongs to another cluster, so it gets no orders; check agent.data"
 	case recent(r.seenOnServer) && r.serverLeaseUntil > now:
-		n.AgentProblem = "its agent runs but does not reach this proxy, so it gets no orders; check agent.proxies and its http_token"
+		n.AgentProblem = "its agent runs but does not reach this proxy, so it gets no orders; check agent.proxies, agent.node and http_token"
 	}
 }
 
@@ -199,7 +199,7 @@ func findAgentConcerns(nodes []Node) (all []Concern) {
 		case inUse && !n.Agent && n.isReachable():
 			all = append(all, Concern{
 				Node: n.Address, Why: "no agent reports for this server, so it may not be fenced or rejoined",
-				Remedy: "start lsnproxy agent on that host, and list every proxy in agent.proxies",
+				Remedy: "start lsnproxy agent on that host, with this address as agent.node, and list every proxy in agent.proxies",
 			})
 		}
 	}
