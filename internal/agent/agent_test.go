@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -242,12 +243,20 @@ func TestSelfTestFailsIfTheRunningServerIsUnreachable(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
 	n := cluster.Nodes()[0]
-	for node, problem := range map[string]bool{n.Addr(): false, t.TempDir() + ":5432": true} {
+	closing, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	defer closing.Close()
+	go func() {
+		for conn, err := closing.Accept(); err == nil; conn, err = closing.Accept() {
+			_ = conn.Close()
+		}
+	}()
+	for node, want := range map[string]string{n.Addr(): "", t.TempDir() + ":5432": "from its own host", closing.Addr().String(): "closes the connections"} {
 		a, err := newAgent(Options{Node: node, Data: n.DataDir(), Bin: filepath.Dir(cluster.Program("postgres")), Connection: "user=postgres", Command: n.Command})
 		must(t, err)
 		a.observeServer()
 		s, _ := a.snapshot()
-		if err := a.testSelf(t.Context(), &s); (err != nil) != problem || problem && !strings.Contains(err.Error(), "from its own host") {
+		if err := a.testSelf(t.Context(), &s); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", node, err)
 		}
 	}

@@ -100,6 +100,9 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	if failed, ok := errors.AsType[*net.OpError](nodeErr); ok && failed.Op == "dial" || errors.As(nodeErr, new(*net.DNSError)) {
 		return fmt.Errorf("the server runs, but agent.node does not lead to it from its own host: %w", nodeErr)
 	}
+	if isConnectionLoss(nodeErr) && now.server.ready && isConnectionLoss(a.verifyNode(ctx)) { // once could be a crash
+		return fmt.Errorf("the server runs, but closes the connections of agent.connection; check its TLS settings: %w", nodeErr)
+	}
 	if len(a.StartCommand) == 0 {
 		return job.CheckKeepsNameAndPort(ctx)
 	}
@@ -110,13 +113,17 @@ func isTimeout(err error) bool {
 	return pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded)
 }
 
+func isConnectionLoss(err error) bool {
+	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
 // isConfigurationError reports whether an error will last until someone corrects it. The proxies
 // report servers that are down or busy.
 func isConfigurationError(err error) bool {
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return !pgops.IsTransientRefusal(refusal)
 	}
-	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+	if isConnectionLoss(err) {
 		return false // the text may mention TLS, but the server has only gone away
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
