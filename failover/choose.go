@@ -31,7 +31,7 @@ func (in *Input) planFailover() Step {
 		return in.measureOldLeaderFirst(in.planAdoption(rival))
 	}
 	if rival := in.findRivalWithCommits(); rival != nil {
-		const why = "someone has promoted %s, which no longer accepts writes, but may have commits that no other server has"
+		const why = "someone has promoted %s, which is not seen to accept writes, but may have commits that no other server has"
 		return in.measureOldLeaderFirst(in.newBlockedStep(why, rival.Address))
 	}
 	if evidence := in.findLateRestoreEvidence(); evidence != "" {

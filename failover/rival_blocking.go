@@ -192,7 +192,7 @@ func (in *Input) adviseOnBlockingRival(rival *Node) string {
 // adviseOnKeepingOldLeader returns the first of the remedies for a blocking rival, or "" if the former leader cannot return.
 func (in *Input) adviseOnKeepingOldLeader(rival *Node) string {
 	old, c := in.findLatestLeader(), in.Decree.Change
-	if old == nil || old.Dead || c == nil || c.Phase != Fence || c.Restored != "" {
+	if old == nil || old.Dead || old.Address == rival.Address || c == nil || c.Phase != Fence || c.Restored != "" {
 		return ""
 	}
 	purpose := fmt.Sprintf("to keep the commits of %s and lose those of %s, ", old.Address, rival.Address)
