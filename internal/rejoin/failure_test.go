@@ -81,6 +81,9 @@ func TestSupersededSourceIsRefused(t *testing.T) {
 	must(t, r.Follow(soon(t), ""))
 	query(t, s.leader, "ALTER SYSTEM SET default_transaction_read_only = on")
 	must(t, r.Follow(soon(t), "")) // a leader may be read-only on purpose
+	if !strings.Contains(s.log.String(), "the source server is read-only") {
+		t.Error("there is no warning")
+	}
 
 	query(t, s.node, "SELECT pg_promote()")
 	for _, err := range []error{r.Follow(soon(t), ""), r.Clone(soon(t), CloneOptions{Replace: true})} {

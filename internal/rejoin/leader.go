@@ -173,6 +173,7 @@ func (s *leaderConn) checkIsNotSuperseded(ctx context.Context, h *localServer) e
 				"if it is the right one, run ALTER SYSTEM RESET default_transaction_read_only on it", s.history.current(), h.data, later)
 		}
 	}
+	s.Log.Warn("the source server is read-only, as a former leader is; check that lsnproxy status shows it as the leader")
 	return nil
 }
 

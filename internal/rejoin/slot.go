@@ -29,10 +29,17 @@ func (s *leaderConn) chooseSlot(ctx context.Context, h *localServer) error {
 	if s.slot = cmp.Or(s.slot, own); notInSlot.MatchString(s.slot) || len(s.slot) > 63 {
 		return fmt.Errorf("invalid replication slot name %q: use at most 63 lower-case letters, digits and underscores", s.slot)
 	}
-	var active bool
-	err = s.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND active)", s.slot).Scan(&active)
-	if active && s.slot != own {
+	if s.slot == own {
+		return nil
+	}
+	var active, isLeaders bool
+	err = s.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND active),
+ $1 = current_setting('primary_slot_name')`, s.slot).Scan(&active, &isLeaders)
+	if active {
 		return fmt.Errorf("another server uses the replication slot %s", s.slot)
+	}
+	if isLeaders { // not an error, because two servers can share a name
+		s.Log.Warn("the leader has the same primary_slot_name; after a change to a third server, only one of the two can stream", "slot", s.slot)
 	}
 	return err
 }

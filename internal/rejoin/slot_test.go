@@ -126,3 +126,17 @@ func TestInterruptedQueryLeavesNoUnusedSlot(t *testing.T) {
 		t.Error("the slot remains")
 	}
 }
+
+func TestLeadersOwnSlotNameGivesAWarning(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	leaders := query(t, s.leader, "SHOW primary_slot_name")
+	for _, slot := range []string{"spare", leaders} {
+		r := s.newRejoin()
+		r.Slot = slot
+		must(t, r.Follow(soon(t), ""))
+		if warned := strings.Contains(s.log.String(), "the same primary_slot_name"); warned != (slot == leaders) {
+			t.Errorf("%s: warned: %v", slot, warned)
+		}
+	}
+}
