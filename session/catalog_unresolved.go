@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -25,6 +26,7 @@ type unclassifiedStatements struct {
 	size                int
 	overflow            route.Class // combined classification, from a keyword scan, of the statements that were too large to store
 	endedWithDiscardAll bool        // the last statement was DISCARD ALL
+	mayCallNextval      bool        // as classified when the statements ran
 	discardedSequences  bool        // DISCARD SEQUENCES has followed the last statement
 	catalogLoad         uint64      // sequence number of the catalog load that is needed to classify the statements
 	// addedInTxn is set if some of the statements ran in the current transaction. A catalog load
@@ -95,6 +97,7 @@ func (s *session) saveUnclassifiedStatements() {
 				s.classifyOversizedStatement(text)
 			}
 		}
+		s.unresolved.mayCallNextval = s.unresolved.mayCallNextval || c.class.Nextval
 		s.unresolved.catalogLoad, s.unresolved.addedInTxn = max(s.unresolved.catalogLoad, c.resolvingLoad), s.unresolved.addedInTxn || len(c.unresolved) > 0
 	}
 	u := s.unresolved
@@ -166,7 +169,7 @@ func (s *session) updateStateAfterCatalogReload() error {
 	if load.Load < u.catalogLoad && time.Now().Before(u.deadline) {
 		return nil
 	}
-	class := s.classifySavedStatements(u, load.Catalog)
+	class := s.classifySavedStatements(u, load)
 	if class.Unseen != "" && time.Now().Before(u.deadline) {
 		u.catalogLoad = load.Load + 1
 		s.db.LoadRelations(class)
@@ -200,9 +203,9 @@ func (s *session) updateStateAfterCatalogReload() error {
 	return nil
 }
 
-// classifySavedStatements classifies all statements in u with the given catalog, and returns
+// classifySavedStatements classifies all statements in u with the catalog of the given load, and returns
 // their combined classification.
-func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *route.Catalog) *route.Class {
+func (s *session) classifySavedStatements(u *unclassifiedStatements, load *definitions.LoadResult) *route.Class {
 	var all batch
 	read := 0
 	for text, info := range u.texts {
@@ -211,14 +214,15 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *ro
 			read = 0
 		}
 		masked, _ := info.reading.maskForCatalog([]byte(text)) // it was masked before
-		c := route.Classify(masked, info.reading.standardStrings, catalog)
+		c := route.Classify(masked, info.reading.standardStrings, load.Catalog)
 		c.Schema, c.Defaults = c.Schema && !info.changesSchema, c.Defaults && !info.changesDefaults
 		all.mergeClass(c)
 	}
 	all.class.Pin |= u.overflow.Pin
 	all.class.ScopedPin &^= u.overflow.Pin
 	all.class.Sets = route.Union(all.class.Sets, u.overflow.Sets)
-	all.class.Nextval = all.class.Nextval || u.overflow.Unknown()
+	// An outdated catalog cannot rule out nextval, and the server cannot be asked.
+	all.class.Nextval = all.class.Nextval || u.overflow.Unknown() || u.mayCallNextval && load.Load < u.catalogLoad
 	if s.isPinnedByNextval(&all.class) && !u.discardedSequences {
 		all.class.Pin |= route.PinSequence
 	}
@@ -259,7 +263,7 @@ func (s *session) checkForLostSessionState() error {
 			}
 			continue
 		}
-		if class = s.classifySavedStatements(u, load.Catalog); expired {
+		if class = s.classifySavedStatements(u, load); expired {
 			break
 		}
 		u.catalogLoad = load.Load + 1

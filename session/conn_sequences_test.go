@@ -248,3 +248,17 @@ func TestCatalogReloadPinsOnlyForRealSequences(t *testing.T) {
 		}
 	}
 }
+
+func TestOutdatedCatalogDoesNotEndASequencePin(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed (id int); create sequence numbers", nil)
+	r := p.dialRaw(t, nil)
+	r.mustRun("insert into changed values (0)")
+	r.exchange(query("select lastval()"))
+	mustExec(t, connectDirect(t, c.Leader()), "begin", "lock table pg_catalog.pg_policy") // blocks catalog loads
+	p.dialRaw(t, nil).mustRun("alter table changed alter id set default nextval('numbers')")
+	r.mustRun("insert into changed default values")
+	if got := showPinsAfterCatalogLoad(t, r); got != "sequence" {
+		t.Errorf("pinned by %q", got)
+	}
+}
