@@ -234,7 +234,7 @@ func (h *localServer) clearEmptiedDir() error {
 // checkNewServer runs the checks that should not wait until a long copy has ended.
 func (j *job) checkNewServer(ctx context.Context, name string) error {
 	var follower, hasConfig, nameTaken, slotTaken bool
-	for _, check := range []func(context.Context, *localServer) error{j.leader.checkPrivileges, j.leader.checkIsOtherServer} {
+	for _, check := range []func(context.Context, *localServer) error{j.leader.checkPrivileges, j.leader.checkIsOtherServer, j.leader.checkIsNotSuperseded} {
 		if err := check(ctx, j.localServer); err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -42,6 +43,14 @@ func TestRejoinRefuses(t *testing.T) {
 		{"no replication privilege", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "reader@", 1) }, "could not open a replication connection"},
 		{"no such configuration", func(r *Rejoin) { r.Config = "/nowhere/postgresql.conf" }, "/nowhere/postgresql.conf"},
 		{"another's configuration", func(r *Rejoin) { r.Config = other.DataDir() + "/postgresql.conf" }, "not of " + s.node.DataDir()},
+		{"programs of another version", func(r *Rejoin) {
+			r.Command = func(program string, args ...string) *exec.Cmd {
+				if slices.Contains(args, "--version") {
+					return exec.Command("echo", "postgres (PostgreSQL) 99.1")
+				}
+				return s.node.Command(program, args...)
+			}
+		}, "is from PostgreSQL 99"},
 		{"no data directory", func(r *Rejoin) { r.Data = t.TempDir() }, "is not a PostgreSQL data directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -3,6 +3,7 @@ package rejoin
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -11,8 +12,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(callerVariable); dir != "" {
-		_, err := (&Rejoin{Bin: dir}).runProgram(context.Background(), "program")
+	if path := os.Getenv(callerVariable); path != "" {
+		_, err := (&Rejoin{Bin: filepath.Dir(path)}).runProgram(context.Background(), filepath.Base(path))
 		panic(err) // not reached: the test kills this process first
 	}
 	goleak.VerifyTestMain(pgtest.FailOnPanics(m))

@@ -85,6 +85,9 @@ func (r *Rejoin) runCommand(ctx context.Context, cmd *exec.Cmd, env []string, pr
 	}
 	stop := context.AfterFunc(ctx, func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) })
 	defer stop()
+	if program == "pg_basebackup" { // Pdeathsig does not reach its child, which would stream WAL for ever
+		defer killGroupAtExit(cmd.Process.Pid)()
+	}
 	err := cmd.Wait()
 	if errors.Is(err, exec.ErrWaitDelay) {
 		err = nil
@@ -96,6 +99,21 @@ func (r *Rejoin) runCommand(ctx context.Context, cmd *exec.Cmd, env []string, pr
 		err = fmt.Errorf("%s: %w: %s", program, err, failureReason(out.combined))
 	}
 	return out, err
+}
+
+// killGroupAtExit has a process group killed when this process dies, or when the returned function is called.
+// A shell in that group waits for the end of its input. If it cannot be started, nothing is killed.
+func killGroupAtExit(group int) (killNow func()) {
+	watcher := exec.Command("/bin/sh", "-c", "read _; kill -KILL 0")
+	watcher.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: group}
+	input, err := watcher.StdinPipe()
+	if err != nil || watcher.Start() != nil {
+		return func() {}
+	}
+	return func() {
+		_ = input.Close()
+		_ = watcher.Wait() // it has killed itself too
+	}
 }
 
 // failureReason returns the first error line of a program's output, or else the last line. The

@@ -10,17 +10,24 @@ import (
 	"testing"
 )
 
-// callerVariable names an environment variable that holds a directory. If it is set, the test
-// binary runs the file "program" there through Rejoin, instead of running tests.
+// callerVariable names an environment variable that holds a program's path. If it is set, the test
+// binary runs that program through Rejoin, instead of running tests.
 const callerVariable = "LSNPROXY_TEST_CALLER"
 
 // A program started by Rejoin ends when lsnproxy is killed.
 func TestProgramsDieWithTheirCaller(t *testing.T) {
-	dir := t.TempDir()
-	pidFile := filepath.Join(dir, "pid")
-	must(t, os.WriteFile(filepath.Join(dir, "program"), []byte("#!/bin/sh\necho $$ > "+pidFile+"\nexec sleep 1000\n"), 0o755))
+	checkDiesWithCaller(t, "program", "echo $$ >$0.pid; exec sleep 1000")
+	checkDiesWithCaller(t, "pg_basebackup", "sleep 1000 & sleep 0.5; echo $! >$0.pid; wait") // it forks once it has connected
+}
+
+// checkDiesWithCaller runs a script, which writes the ID of the process that must end to $0.pid.
+func checkDiesWithCaller(t *testing.T, name, script string) {
+	t.Helper()
+	program := filepath.Join(t.TempDir(), name)
+	pidFile := program + ".pid"
+	must(t, os.WriteFile(program, []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	caller := exec.Command(os.Args[0])
-	caller.Env = append(os.Environ(), callerVariable+"="+dir)
+	caller.Env = append(os.Environ(), callerVariable+"="+program)
 	must(t, caller.Start())
 	pid := 0
 	eventually(t, "the program runs", func() bool {

@@ -260,6 +260,9 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if err := h.checkSharesDirs(h.findServerRoot()); err != nil {
 		return nil, err
 	}
+	if err := h.checkProgram(ctx, "postgres", h.major); err != nil {
+		return nil, err
+	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
 		return nil, err
