@@ -2,9 +2,12 @@ package rejoin
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func TestCloneRefusesADirectoryInsideAnotherServers(t *testing.T) {
@@ -32,4 +35,19 @@ FATAL:  configuration file "x" contains errors
 	if got := failureReason(output); !strings.Contains(got, "shared_bufers") || strings.Contains(got, "\n") {
 		t.Error(got)
 	}
+}
+
+func TestReplacedDirectoryMayBeTheWorkingDirectory(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	t.Chdir(s.node.DataDir())
+	r := s.newRejoin()
+	r.Data, r.Config, r.Keep = ".", "postgresql.conf", -1
+	r.Command = func(program string, args ...string) *exec.Cmd {
+		cmd := s.node.Command(program, args...)
+		cmd.Dir = ""
+		return cmd
+	}
+	must(t, r.Clone(soon(t), CloneOptions{Replace: true}))
+	s.checkFollows()
+	must(t, r.ArchiveKeptWAL(soon(t)))
 }

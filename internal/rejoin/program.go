@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -53,7 +54,10 @@ func (r *Rejoin) buildCommand(program string, args ...string) *exec.Cmd {
 		command = exec.Command
 	}
 	cmd := command(path, args...)
-	cmd.Args[0] = cmd.Path // pg_ctl would look for itself in the server's PATH
+	cmd.Args[0] = cmd.Path                                 // pg_ctl would look for itself in the server's PATH
+	if _, err := os.Getwd(); err != nil && cmd.Dir == "" { // it may have been an old data directory
+		cmd.Dir = "/"
+	}
 	return cmd
 }
 

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -168,6 +169,12 @@ func (r *Rejoin) Interrupted(context.Context) (bool, error) {
 }
 
 func (r *Rejoin) setDefaults() {
+	// A base backup renames the data directory, which may be the working directory.
+	for _, path := range []*string{&r.Data, &r.Config} {
+		if abs, err := filepath.Abs(*path); err == nil && *path != "" && !filepath.IsAbs(*path) {
+			*path = abs
+		}
+	}
 	if r.Log == nil {
 		r.Log = slog.New(slog.DiscardHandler)
 	}
