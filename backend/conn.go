@@ -74,6 +74,8 @@ type Conn struct {
 	// ID of the session whose sequence values currval() and lastval() return on this connection; 0
 	// if none
 	Writer uint64
+	// tells those values from later ones that the session has on another connection
+	WriterClaim uint32
 
 	// Fields maintained by the pool.
 	Fingerprint string    // identifies the startup parameters that the connection was opened with

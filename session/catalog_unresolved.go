@@ -45,7 +45,7 @@ type unclassifiedStatementInfo struct {
 }
 
 // resolveTimeout is the longest time that a session keeps its connection while it waits for a
-// catalog load.
+// catalog load, unless it may need that connection for currval.
 const resolveTimeout = 5 * time.Second
 
 // catalogReloadMayClassify reports whether a future catalog may show what session state a statement
@@ -166,7 +166,9 @@ func (s *session) clearUnclassifiedStatements() {
 // catalog.
 func (s *session) updateStateAfterCatalogReload() error {
 	u, load := s.unresolved, s.db.LastLoad()
-	if load.Load < u.catalogLoad && time.Now().Before(u.deadline) {
+	// The alternative to waiting longer would be a pin for sequences, which does not end by itself.
+	awaitsSequences := u.mayCallNextval && !u.discardedSequences && !u.endedWithDiscardAll && s.user.usesCurrval.Load()
+	if load.Load < u.catalogLoad && (awaitsSequences || time.Now().Before(u.deadline)) {
 		return nil
 	}
 	class := s.classifySavedStatements(u, load)

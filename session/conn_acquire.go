@@ -22,7 +22,8 @@ type heldConn struct {
 	serverConn      *backend.Conn
 	group           *pool.Group // the pool group of serverConn
 	epoch           uint64      // the leader epoch in which serverConn was acquired, if it is a leader connection
-	queuedForLeader int         // index of the leader node while the session waits for a connection to it; otherwise noNode
+	queuedForLeader int32       // index of the leader node while the session waits for a connection to it; otherwise noNode
+	sequenceClaim   uint32      // see claimSequenceState
 	onLeader        bool        // serverConn was acquired as a leader connection
 	pins            route.Pin   // reasons to hold serverConn beyond the transaction
 	recheckPins     bool        // pins may be out of date and must be checked on the server
@@ -150,7 +151,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 		if node != s.srv.board.View().Leader {
 			return nil, nil, errLeaderChanged
 		}
-		s.queuedForLeader = node
+		s.queuedForLeader = int32(node)
 	}
 	request, start := s.poolRequest(), s.loop.Clock()
 	if s.defaultsUse == setting.ReadsDefaults && !s.onShortcut() {
@@ -195,5 +196,5 @@ func (s *session) mayLackRoleChange(node int) bool {
 // waitsForFormerLeader reports whether the session is waiting for a connection to a node that is no
 // longer the leader. Such a wait might never end, and the connection could not be used.
 func (s *session) waitsForFormerLeader() bool {
-	return s.queuedForLeader != noNode && s.queuedForLeader != s.srv.board.View().Leader
+	return s.queuedForLeader != noNode && int(s.queuedForLeader) != s.srv.board.View().Leader
 }

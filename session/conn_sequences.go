@@ -7,7 +7,7 @@ import (
 
 // A server session remembers the last results of nextval, for currval and lastval. So if another
 // session has called nextval on a connection, DISCARD SEQUENCES precedes any batch that may use one
-// of these functions. A session then gets either its own value or PostgreSQL's error that there is
+// of these functions. A session then gets either its own latest value or PostgreSQL's error that there is
 // none.
 //
 // Holding the connection after every nextval would defeat pooling for every application with serial
@@ -29,7 +29,7 @@ func (s *session) sequenceResetSQL(b *batch) []string {
 	case !s.onLeader:
 	case s.txnStatus == wire.Failed:
 		if class.Nextval && class.Multi && !s.hasOtherSessionsSequenceState() { // the batch may call nextval after a ROLLBACK
-			s.serverConn.Writer = s.id
+			s.claimSequenceState()
 		}
 	case class.Nextval || class.Currval || !b.complete:
 		return s.takeOverSequenceState(class)
@@ -55,9 +55,8 @@ const discardSequences = "DISCARD SEQUENCES"
 // belongs to this session. If another session has called nextval on the connection, it returns
 // DISCARD SEQUENCES, which must be sent before the batch.
 func (s *session) takeOverSequenceState(class *route.Class) []string {
-	c := s.serverConn
 	foreign := s.hasOtherSessionsSequenceState()
-	c.Writer = s.id
+	s.claimSequenceState()
 	switch {
 	case !class.Currval || class.Multi || s.txnStatus != idleStatus || s.user.usesCurrval.Load():
 	case class.ScopedPin&route.PinSequence != route.PinNone:
@@ -71,7 +70,18 @@ func (s *session) takeOverSequenceState(class *route.Class) []string {
 	return nil
 }
 
+// claimSequenceState makes the held connection the only one whose sequence values count as the session's.
+// Those that it has left on others may be outdated from now on.
+func (s *session) claimSequenceState() {
+	if c := s.serverConn; c.Writer != s.id || c.WriterClaim != s.sequenceClaim {
+		s.sequenceClaim++
+		c.Writer, c.WriterClaim = s.id, s.sequenceClaim
+	}
+}
+
 // hasOtherSessionsSequenceState reports whether another session has called nextval on the held connection.
+// This session's own earlier claim counts as another's.
 func (s *session) hasOtherSessionsSequenceState() bool {
-	return s.serverConn.Writer != s.id && s.serverConn.Writer != 0
+	c := s.serverConn
+	return c.Writer != 0 && (c.Writer != s.id || c.WriterClaim != s.sequenceClaim)
 }

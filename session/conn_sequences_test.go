@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 )
@@ -249,16 +250,22 @@ func TestCatalogReloadPinsOnlyForRealSequences(t *testing.T) {
 	}
 }
 
-func TestOutdatedCatalogDoesNotEndASequencePin(t *testing.T) {
+func TestOutdatedCatalogDecidesNoSequencePin(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed (id int); create sequence numbers", nil)
-	r := p.dialRaw(t, nil)
-	r.mustRun("insert into changed values (0)")
-	r.exchange(query("select lastval()"))
-	mustExec(t, connectDirect(t, c.Leader()), "begin", "lock table pg_catalog.pg_policy") // blocks catalog loads
+	c, p := startWithSchema(t, 1, "create table changed (id int); create table plain (id int); create sequence numbers", nil)
+	changed, plain := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	changed.mustRun("insert into changed values (0)")
+	changed.exchange(query("select lastval()"))
+	locker := connectDirect(t, c.Leader())
+	mustExec(t, locker, "begin", "lock table pg_catalog.pg_policy") // blocks catalog loads
 	p.dialRaw(t, nil).mustRun("alter table changed alter id set default nextval('numbers')")
-	r.mustRun("insert into changed default values")
-	if got := showPinsAfterCatalogLoad(t, r); got != "sequence" {
-		t.Errorf("pinned by %q", got)
+	changed.mustRun("insert into changed default values")
+	plain.mustRun("insert into plain default values")
+	time.Sleep(6 * time.Second) // longer than other statements wait for the catalog
+	mustExec(t, locker, "rollback")
+	for r, want := range map[*rawClient]string{changed: "sequence", plain: ""} {
+		if got := showPinsAfterCatalogLoad(t, r); got != want {
+			t.Errorf("pinned by %q, want %q", got, want)
+		}
 	}
 }

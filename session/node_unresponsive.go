@@ -102,7 +102,7 @@ func (ls *loopState) closeUnresponsiveConns(node int) {
 	now := topology.Now()
 	for x := range ls.sessions {
 		v := x.srv.board.View()
-		if x.serverConn == nil && x.queuedForLeader == node && v.Nodes[node].Unreachable != 0 {
+		if x.serverConn == nil && int(x.queuedForLeader) == node && v.Nodes[node].Unreachable != 0 {
 			x.waker().Wake()
 		}
 		if x.serverConn == nil || x.serverConn.Node != node || x.closeCause != nil || !x.shouldAbandonServerConn(v, now) {
