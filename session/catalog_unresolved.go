@@ -167,7 +167,7 @@ func (s *session) clearUnclassifiedStatements() {
 func (s *session) updateStateAfterCatalogReload() error {
 	u, load := s.unresolved, s.db.LastLoad()
 	// The alternative to waiting longer would be a pin for sequences, which does not end by itself.
-	awaitsSequences := u.mayCallNextval && !u.discardedSequences && !u.endedWithDiscardAll && s.user.usesCurrval.Load()
+	awaitsSequences := u.mayCallNextval && s.wouldNextvalPin(u)
 	if load.Load < u.catalogLoad && (awaitsSequences || time.Now().Before(u.deadline)) {
 		return nil
 	}
@@ -225,13 +225,18 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, load *defin
 	all.class.Sets = route.Union(all.class.Sets, u.overflow.Sets)
 	// An outdated catalog cannot rule out nextval, and the server cannot be asked.
 	all.class.Nextval = all.class.Nextval || u.overflow.Unknown() || u.mayCallNextval && load.Load < u.catalogLoad
-	if s.isPinnedByNextval(&all.class) && !u.discardedSequences {
+	if all.class.Nextval && s.wouldNextvalPin(u) {
 		all.class.Pin |= route.PinSequence
 	}
 	if u.endedWithDiscardAll {
 		all.class.Pin &= route.PinLibrary | route.PinBackend | route.PinUnread
 	}
 	return &all.class
+}
+
+// wouldNextvalPin reports whether the session needs its connection for currval if a statement in u has called nextval.
+func (s *session) wouldNextvalPin(u *unclassifiedStatements) bool {
+	return s.user.usesCurrval.Load() && !u.discardedSequences && !u.endedWithDiscardAll
 }
 
 // discardLostConn discards a lost connection and reports whether session state was lost with it. If

@@ -73,15 +73,19 @@ func (s *session) takeOverSequenceState(class *route.Class) []string {
 // claimSequenceState makes the held connection the only one whose sequence values count as the session's.
 // Those that it has left on others may be outdated from now on.
 func (s *session) claimSequenceState() {
-	if c := s.serverConn; c.Writer != s.id || c.WriterClaim != s.sequenceClaim {
+	if !s.hasClaimedSequenceState() {
 		s.sequenceClaim++
-		c.Writer, c.WriterClaim = s.id, s.sequenceClaim
+		s.serverConn.Writer, s.serverConn.WriterClaim = s.id, s.sequenceClaim
 	}
+}
+
+// hasClaimedSequenceState reports whether the held connection has the session's latest claim.
+func (s *session) hasClaimedSequenceState() bool {
+	return s.serverConn.Writer == s.id && s.serverConn.WriterClaim == s.sequenceClaim
 }
 
 // hasOtherSessionsSequenceState reports whether another session has called nextval on the held connection.
 // This session's own earlier claim counts as another's.
 func (s *session) hasOtherSessionsSequenceState() bool {
-	c := s.serverConn
-	return c.Writer != 0 && (c.Writer != s.id || c.WriterClaim != s.sequenceClaim)
+	return s.serverConn.Writer != 0 && !s.hasClaimedSequenceState()
 }

@@ -269,3 +269,32 @@ func TestOutdatedCatalogDecidesNoSequencePin(t *testing.T) {
 		}
 	}
 }
+
+// A session that has called nextval on two connections must not get the earlier value from the first.
+func TestCurrvalNeverReturnsAnEarlierValue(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table numbered (id serial); create table plain (id int)", func(s *settings) { s.pool.Size = 2 })
+	locker := connectDirect(t, c.Leader())
+	mustExec(t, locker, "select pg_advisory_lock(1), pg_advisory_lock(2)")
+	// A connection is reserved for the client that got its process ID, until that client leaves.
+	reserving := []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, nil)}
+	r, others := p.dialRaw(t, nil), []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, nil)}
+	for _, client := range reserving {
+		client.Send(&pgproto3.Terminate{})
+		client.flush()
+		_, _ = client.Receive() // returns when the proxy has closed the connection
+	}
+	for i, other := range others {
+		r.mustRun("insert into numbered default values")
+		// The other session occupies that connection without calling nextval.
+		other.Send(&pgproto3.Query{String: fmt.Sprintf("insert into plain select 1 from pg_advisory_xact_lock(%d)", i+1)})
+		other.flush()
+		eventually(t, "the other session waits", func() bool {
+			return queryInt(t, locker, "select count(*) from pg_stat_activity where wait_event = 'advisory'") == i+1
+		})
+	}
+	mustExec(t, locker, "select pg_advisory_unlock(1)")
+	others[0].untilReady()
+	r.expect(query("select currval('numbered_id_seq')"), "RowDescription",
+		`ErrorResponse 55000 currval of sequence "numbered_id_seq" is not yet defined in this session`, "ReadyForQuery I")
+}

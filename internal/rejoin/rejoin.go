@@ -171,7 +171,10 @@ func (r *Rejoin) Interrupted(context.Context) (bool, error) {
 func (r *Rejoin) setDefaults() {
 	// A base backup renames the data directory, which may be the working directory.
 	for _, path := range []*string{&r.Data, &r.Config} {
-		if abs, err := filepath.Abs(*path); err == nil && *path != "" && !filepath.IsAbs(*path) {
+		if *path == "" || filepath.IsAbs(*path) {
+			continue
+		}
+		if abs, err := filepath.Abs(*path); err == nil {
 			*path = abs
 		}
 	}
