@@ -35,6 +35,7 @@ var (
 // Clone makes a follower from a new base backup of the leader, in a data directory that is empty or
 // missing. The follower begins with the leader's configuration files, unless Config names its own.
 func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
+	r.setDefaults()
 	finish := func(j *job, ctx context.Context) error {
 		if o.NoStart {
 			return j.run(ctx)

@@ -51,3 +51,16 @@ func TestReplacedDirectoryMayBeTheWorkingDirectory(t *testing.T) {
 	s.checkFollows()
 	must(t, r.ArchiveKeptWAL(soon(t)))
 }
+
+func TestRelativePathsAreResolvedAsByTheKernel(t *testing.T) {
+	root, err := filepath.EvalSymlinks(t.TempDir())
+	must(t, err)
+	must(t, os.MkdirAll(root+"/volume/db1", 0o700))
+	must(t, os.Symlink("volume/db1", root+"/link"))
+	t.Chdir(root + "/link")
+	r := &Rejoin{Data: "../db2", Bin: "../bin"}
+	r.setDefaults()
+	if r.Data != root+"/volume/db2" || r.Bin != root+"/volume/bin" || r.Config != "" {
+		t.Errorf("data %q, programs %q, configuration %q", r.Data, r.Bin, r.Config)
+	}
+}

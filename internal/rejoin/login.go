@@ -3,7 +3,6 @@ package rejoin
 import (
 	"context"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -105,7 +104,6 @@ func (j *job) canLogInAsServer(ctx context.Context, c pgops.Conninfo) bool {
 	}
 	c = c.With("replication", "true").With("dbname", "replication")
 	cmd := j.buildServerCommand("psql", "--no-psqlrc", "--no-password", "--file="+os.DevNull, "--dbname="+formatForProgram(c, "psql"))
-	cmd.Path, _ = filepath.Abs(cmd.Path) // a relative Bin would be looked up in Dir; after an error, the command fails
 	cmd.Dir = j.data
 	_, err := j.runCommand(ctx, cmd, extra, "psql")
 	return err == nil

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -170,12 +171,12 @@ func (r *Rejoin) Interrupted(context.Context) (bool, error) {
 
 func (r *Rejoin) setDefaults() {
 	// A base backup renames the data directory, which may be the working directory.
-	for _, path := range []*string{&r.Data, &r.Config} {
+	for _, path := range []*string{&r.Data, &r.Config, &r.Bin} {
 		if *path == "" || filepath.IsAbs(*path) {
 			continue
 		}
-		if abs, err := filepath.Abs(*path); err == nil {
-			*path = abs
+		if dir, err := syscall.Getwd(); err == nil { // unlike $PWD, it has no links, which would mislead ".."
+			*path = filepath.Join(dir, *path)
 		}
 	}
 	if r.Log == nil {
