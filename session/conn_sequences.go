@@ -20,6 +20,12 @@ func (s *session) isPinnedByNextval(class *route.Class) bool {
 	return class.Nextval && s.user.usesCurrval.Load()
 }
 
+// mayUseSequences reports whether a statement of the given class may set or read the values of currval and
+// lastval. In a view, a policy or an operator, nextval counts only as user code.
+func mayUseSequences(class *route.Class) bool {
+	return class.Nextval || class.Currval || class.RunsUserCode() && class.Kind != route.Read
+}
+
 // sequenceResetSQL returns the queries to send before the batch to clear the currval and lastval
 // state that another session left on the connection. It returns nil if none are needed or the
 // transaction has failed.
@@ -28,10 +34,10 @@ func (s *session) sequenceResetSQL(b *batch) []string {
 	switch {
 	case !s.onLeader:
 	case s.txnStatus == wire.Failed:
-		if class.Nextval && class.Multi && !s.hasOtherSessionsSequenceState() { // the batch may call nextval after a ROLLBACK
+		if mayUseSequences(class) && class.Multi && !s.hasOtherSessionsSequenceState() { // the batch may call nextval after a ROLLBACK
 			s.claimSequenceState()
 		}
-	case class.Nextval || class.Currval || !b.complete:
+	case mayUseSequences(class) || !b.complete:
 		return s.takeOverSequenceState(class)
 	case s.txnStatus == wire.Idle && (class.Kind == route.Begin || class.Kind == route.BeginReadOnly || class.Multi):
 		return s.clearSequenceStateBeforeTxn()
@@ -70,12 +76,16 @@ func (s *session) takeOverSequenceState(class *route.Class) []string {
 	return nil
 }
 
-// claimSequenceState makes the held connection the only one whose sequence values count as the session's.
-// Those that it has left on others may be outdated from now on.
+// claimSequenceState makes the sequence values of the held connection the session's, until it uses another one.
 func (s *session) claimSequenceState() {
-	if !s.hasClaimedSequenceState() {
+	s.serverConn.Writer, s.serverConn.WriterClaim = s.id, s.sequenceClaim
+}
+
+// endOtherSequenceClaim is called before each batch. Whatever it runs may outdate or discard the values that the
+// session has left on another connection.
+func (s *session) endOtherSequenceClaim() {
+	if s.onLeader && !s.hasClaimedSequenceState() {
 		s.sequenceClaim++
-		s.serverConn.Writer, s.serverConn.WriterClaim = s.id, s.sequenceClaim
 	}
 }
 

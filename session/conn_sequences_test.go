@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // createSerialTable creates a table with a serial column on the shared leader, and drops it when the test
@@ -270,31 +273,44 @@ func TestOutdatedCatalogDecidesNoSequencePin(t *testing.T) {
 	}
 }
 
-// A session that has called nextval on two connections must not get the earlier value from the first.
+// After a session has used a second connection, currval on the first must not return an outdated value.
 func TestCurrvalNeverReturnsAnEarlierValue(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table numbered (id serial); create table plain (id int)", func(s *settings) { s.pool.Size = 2 })
-	locker := connectDirect(t, c.Leader())
-	mustExec(t, locker, "select pg_advisory_lock(1), pg_advisory_lock(2)")
-	// A connection is reserved for the client that got its process ID, until that client leaves.
-	reserving := []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, nil)}
-	r, others := p.dialRaw(t, nil), []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, nil)}
-	for _, client := range reserving {
-		client.Send(&pgproto3.Terminate{})
-		client.flush()
-		_, _ = client.Receive() // returns when the proxy has closed the connection
-	}
-	for i, other := range others {
-		r.mustRun("insert into numbered default values")
-		// The other session occupies that connection without calling nextval.
-		other.Send(&pgproto3.Query{String: fmt.Sprintf("insert into plain select 1 from pg_advisory_xact_lock(%d)", i+1)})
-		other.flush()
-		eventually(t, "the other session waits", func() bool {
-			return queryInt(t, locker, "select count(*) from pg_stat_activity where wait_event = 'advisory'") == i+1
+	const insert, view = "insert into numbered default values", "select * from next"
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	mustExec(t, connectDirect(t, c.Leader()), "create table numbered (id serial); create table plain (id int); create view next as select nextval('numbered_id_seq')")
+	for _, statements := range [][2]string{{insert, insert}, {insert, view}, {view, insert}, {insert, "discard all"}, {insert, "select 1; discard sequences"}} {
+		t.Run(strings.Join(statements[:], ", then "), func(t *testing.T) {
+			p := startProxy(t, c, func(s *settings) { s.pool.Size = 2 })
+			p.awaitFollowers(t, 1)
+			p.awaitCatalog(t)
+			p.awaitRelationMap(t, "postgres") // a reload of the catalog would keep the session on its connection
+			p.awaitCatalog(t)
+			// A connection is reserved for the client that got its process ID, until that client leaves.
+			reserving := []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, nil)}
+			r, others := p.dialRaw(t, nil), []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, nil)}
+			for _, client := range reserving {
+				client.Send(&pgproto3.Terminate{})
+				client.flush()
+				_, _ = client.Receive() // returns when the proxy has closed the connection
+			}
+			locker := connectDirect(t, c.Leader())
+			mustExec(t, locker, "select pg_advisory_lock(0), pg_advisory_lock(1)")
+			for i, other := range others {
+				r.mustRun(statements[i])
+				// The other session occupies that connection without calling nextval.
+				other.Send(&pgproto3.Query{String: fmt.Sprintf("insert into plain select 1 from pg_advisory_xact_lock(%d)", i)})
+				other.flush()
+				eventually(t, "the other session waits", func() bool {
+					return queryInt(t, locker, "select count(*) from pg_stat_activity where wait_event = 'advisory'") == i+1
+				})
+			}
+			mustExec(t, locker, "select pg_advisory_unlock(0)")
+			others[0].untilReady()
+			r.expect(query("select currval('numbered_id_seq')"), "RowDescription",
+				`ErrorResponse 55000 currval of sequence "numbered_id_seq" is not yet defined in this session`, "ReadyForQuery I")
+			mustExec(t, locker, "select pg_advisory_unlock(1)")
+			others[1].untilReady()
 		})
 	}
-	mustExec(t, locker, "select pg_advisory_unlock(1)")
-	others[0].untilReady()
-	r.expect(query("select currval('numbered_id_seq')"), "RowDescription",
-		`ErrorResponse 55000 currval of sequence "numbered_id_seq" is not yet defined in this session`, "ReadyForQuery I")
 }

@@ -86,6 +86,7 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //   - In a transaction, run the added queries now. If one failed directly before a COMMIT, that would
 //     roll back without an error.
 func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
+	s.endOtherSequenceClaim()
 	if err = s.setUpConnInFailedTxn(); err != nil {
 		return nil, err
 	}

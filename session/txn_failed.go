@@ -83,7 +83,7 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	if !class.Multi || !s.cycle.hasExecute {
 		return false
 	}
-	return class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil || (class.Nextval || class.Currval) && s.hasOtherSessionsSequenceState()
+	return class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil || mayUseSequences(class) && s.hasOtherSessionsSequenceState()
 }
 
 // setUpConnInFailedTxn handles a batch that rolls back a failed transaction on the leader and then
@@ -104,7 +104,7 @@ func (s *session) setUpConnInFailedTxn() error {
 		return err
 	}
 	err = s.prepareStatementsReferencedInSQL()
-	if c := &s.cycle.class; err == nil && (c.Nextval || c.Currval) {
+	if c := &s.cycle.class; err == nil && mayUseSequences(c) {
 		for _, sql := range s.takeOverSequenceState(c) {
 			_, err = s.queryTxnStatus(func() { s.queueQuery(sql) })
 		}
