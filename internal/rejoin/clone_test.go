@@ -58,9 +58,13 @@ func TestRelativePathsAreResolvedAsByTheKernel(t *testing.T) {
 	must(t, os.MkdirAll(root+"/volume/db1", 0o700))
 	must(t, os.Symlink("volume/db1", root+"/link"))
 	t.Chdir(root + "/link")
-	r := &Rejoin{Data: "../db2", Bin: "../bin"}
-	r.setDefaults()
-	if r.Data != root+"/volume/db2" || r.Bin != root+"/volume/bin" || r.Config != "" {
-		t.Errorf("data %q, programs %q, configuration %q", r.Data, r.Bin, r.Config)
+	for path, want := range map[string]string{
+		"": "", ".": root + "/volume/db1", "..": root + "/volume", "../db2": root + "/volume/db2", "..db": root + "/volume/db1/..db",
+		"../../link/../db2/": root + "/volume/db2", root + "/link/../db2": root + "/volume/db2", root + "/link": root + "/link",
+	} {
+		r := &Rejoin{Data: path, Config: path, Bin: path}
+		if r.setDefaults(); r.Data != want || r.Config != want || r.Bin != want {
+			t.Errorf("%q: data %q, configuration %q, programs %q", path, r.Data, r.Config, r.Bin)
+		}
 	}
 }

@@ -8,8 +8,6 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"syscall"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -172,11 +170,8 @@ func (r *Rejoin) Interrupted(context.Context) (bool, error) {
 func (r *Rejoin) setDefaults() {
 	// A base backup renames the data directory, which may be the working directory.
 	for _, path := range []*string{&r.Data, &r.Config, &r.Bin} {
-		if *path == "" || filepath.IsAbs(*path) {
-			continue
-		}
-		if dir, err := syscall.Getwd(); err == nil { // unlike $PWD, it has no links, which would mislead ".."
-			*path = filepath.Join(dir, *path)
+		if abs := makeAbsolute(*path); abs != *path {
+			*path = abs
 		}
 	}
 	if r.Log == nil {

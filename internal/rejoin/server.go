@@ -97,6 +97,31 @@ func resolveDataDir(dir string) (string, error) {
 	return filepath.EvalSymlinks(dir)
 }
 
+// makeAbsolute is like filepath.Abs, but follows a link before "..", as the kernel does. It returns an empty
+// path unchanged, and likewise one that it cannot resolve, which then fails where it is used.
+func makeAbsolute(path string) string {
+	abs := path
+	if path != "" && !filepath.IsAbs(path) {
+		dir, err := syscall.Getwd() // unlike $PWD, it has no links
+		if err != nil {
+			return path
+		}
+		abs = dir + "/" + path
+	}
+	if i := strings.LastIndex(abs+"/", "/../"); i >= 0 {
+		end := i + len("/..")
+		parent, err := filepath.EvalSymlinks(abs[:end])
+		if err != nil {
+			return path
+		}
+		abs = parent + abs[end:]
+	}
+	if abs == path {
+		return path
+	}
+	return filepath.Clean(abs)
+}
+
 // findConfig locates the configuration file: the one that the server last ran with, the one in the
 // data directory, or Debian's. A file outside the data directory may set data_directory, in which
 // case -D may name the file's directory.
