@@ -66,6 +66,12 @@ func (s serverState) isStoppedLeader() bool {
 	return s.pid == 0 && s.system != 0 && !s.wasFollower && !s.hasStandbySignal && !s.isRestoring
 }
 
+// isGuardedNonWriter reports whether the server is known to accept no writes, also after a restart. Only the control
+// file tells a running follower from a guarded leader.
+func (s serverState) isGuardedNonWriter() bool {
+	return !s.writable && s.hasStandbySignal && (s.pid == 0 || s.system != 0)
+}
+
 func (s serverState) runsAsFollower() bool {
 	return s.pid != 0 && !s.writable && !s.stopping && s.hasStandbySignal
 }

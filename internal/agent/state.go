@@ -216,7 +216,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	if s.verified && s.server.system != 0 {
 		r.NoCheckpointOn = new(s.server.noCheckpointOn)
 	}
-	if s.verified && s.order.Fence != "" && (s.isSuspended() && !s.server.becomesLeader || !s.server.writable && s.server.hasStandbySignal) {
+	if s.verified && s.order.Fence != "" && (s.isSuspended() && !s.server.becomesLeader || s.server.isGuardedNonWriter()) {
 		r.FencedEpoch = s.order.Epoch
 	}
 	if s.verified && s.order.ShutDown && s.server.hasStandbySignal {

@@ -63,7 +63,7 @@ func (a *agent) wasVerifiedBefore() bool {
 	return hasGuard
 }
 
-// mismatchError means that the agent is known to look at another server than the node, or at none.
+// mismatchError means that the agent is known to look at another server than the node, or at none that it can fence.
 type mismatchError struct{ error }
 
 // verifyNode checks the server, whether it runs or not, and records the result. A failure that proves
@@ -76,10 +76,12 @@ func (a *agent) verifyNode(ctx context.Context) error {
 	switch {
 	case s.server.pid == 0:
 		err = a.verifyStoppedServer(ctx, &s)
-	case s.server.ready && !s.isSuspended():
-		err = a.verifyRunningServer(ctx)
-	default:
+	case !s.server.ready || s.isSuspended():
 		return nil
+	case s.server.system == 0: // a leader would pass for a follower
+		err = mismatchError{fmt.Errorf("the agent cannot read global/pg_control in %s: check that file and its owner", a.Data)}
+	default:
+		err = a.verifyRunningServer(ctx)
 	}
 	if a.observeServer(); errors.Is(err, errServerChanged) || !a.hasSameServerProcess(&s) {
 		return nil

@@ -13,6 +13,10 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestDirectoryIsNotTheNodesAfterAnotherServerHasRun(t *testing.T) {
@@ -134,5 +138,37 @@ func TestCopiedDirectoryReportsNoArchivedTimelines(t *testing.T) {
 		if !a.wasVerifiedBefore() {
 			t.Errorf("%+v is not claimed", c)
 		}
+	}
+}
+
+// Without the control file, a guarded leader looks like a follower.
+func TestAgentThatCannotReadTheControlFileCannotFence(t *testing.T) {
+	t.Parallel()
+	n := pgtest.Start(t, pgcluster.Options{}).Leader()
+	a, err := newAgent(Options{Node: n.Addr(), Data: n.DataDir(), Connection: "user=postgres", Command: n.Command})
+	must(t, err)
+	must(t, n.WriteFile(guardFile, nil))
+	a.state.order = agentproto.Response{Epoch: 7, Fence: "chosen"}
+	request := func() agentproto.Request {
+		a.observeServer()
+		s, _ := a.snapshot()
+		return s.buildRequest(time.Now())
+	}
+	a.observeServer()
+	must(t, a.verifyNode(t.Context()))
+
+	control := filepath.Join(n.DataDir(), "global/pg_control")
+	must(t, os.Rename(control, control+".moved"))
+	if request().FencedEpoch != 0 {
+		t.Error("the fence is confirmed")
+	}
+	if err := a.verifyNode(t.Context()); err == nil || !strings.Contains(err.Error(), "pg_control") || !request().CannotFence {
+		t.Errorf("the agent counts: %v", err)
+	}
+
+	must(t, os.Rename(control+".moved", control))
+	a.observeServer()
+	if err := a.verifyNode(t.Context()); err != nil || request().CannotFence {
+		t.Errorf("the agent does not count again: %v", err)
 	}
 }
