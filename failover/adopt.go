@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ func (in *Input) planAdoption(rival *Node) Step {
 		}
 	}
 	c := *in.Decree.Change
-	if why := in.explainUnadoptable(rival); why != "" && c.Adopt != rival.Address {
+	if why := in.explainUnadoptable(rival); why != "" && !(c.Adopt == rival.Address && c.AcceptsLoss) {
 		s := in.newBlockedStep("%s, and it is not adopted: %s", in.describeRival(rival), why)
 		s.Node = rival.Address
 		return s
@@ -139,6 +140,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		return Step{}, "", err
 	}
 	in.hideDeadNodes()
+	working := in.explainLeaderMayWrite()
 	n := in.nodeAt(node.Address)
 	if n == nil || !n.isReachable() || !in.inCluster(n) || n.Follower {
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is not a running primary of this cluster, or it is declared dead", address)
@@ -171,7 +173,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is the leader already, or a failover is promoting it", address)
 	}
 	c := in.newObservedChange("an operator adopted " + n.Address)
-	c.Adopt = n.Address
+	c.Adopt, c.AcceptsLoss = n.Address, acceptLoss
 	if old := in.nodeAt(c.Old); old != nil && old.Timeline == c.Timeline {
 		c.End = max(c.End, old.Wrote)
 	}
@@ -179,7 +181,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	why := c.Old + " is the leader and responds, and its latest commits would be lost"
 	if !in.hasLeaderAnsweredSince(0) {
 		in.Decree = step.Decree
-		why = in.explainUnadoptable(n)
+		why = cmp.Or(in.explainUnadoptable(n), working)
 	}
 	switch {
 	case why == "":
@@ -188,6 +190,16 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		return Step{}, "", fmt.Errorf("%s. It is not adopted: %s. To accept that, run lsnproxy server adopt %s --accept-data-loss", in.describeRival(n), why, address)
 	}
 	return step, effect + "\nDATA LOSS ACCEPTED: the commits that it lacks are lost. Agents rewind the other servers, or ask for lsnproxy rejoin.", nil
+}
+
+// explainLeaderMayWrite returns why the recorded leader may still accept writes, whatever this proxy sees, or "".
+func (in *Input) explainLeaderMayWrite() string {
+	if leader := in.nodeAt(in.Decree.Leader); leader != nil {
+		if why := in.explainWorkingLeader(*leader); why != "" {
+			return leader.Address + " may still accept writes, because " + why
+		}
+	}
+	return ""
 }
 
 // Adopt makes the server at address the leader, after someone else has promoted it, and returns a

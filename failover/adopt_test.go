@@ -137,3 +137,35 @@ func TestAdoptionRequiresADelayedStandbyAsAFailoverDoes(t *testing.T) {
 		}
 	}
 }
+
+func TestAdoptCommandLosesNoCommitWithoutItsFlag(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.runUntilStable()
+	w.promoteByHand(w.servers[2])
+	in := w.buildInput()
+	in.Nodes[0].Failed = "the login is refused" // the other proxies still write
+	if _, _, err := in.planAdoptCommand("n3:5432", false); err == nil || !strings.Contains(err.Error(), "may still accept writes") {
+		t.Errorf("only the coordinator has lost the leader: %v", err)
+	}
+
+	for _, c := range []struct {
+		late       lsn.LSN // written between the command and the fence
+		acceptLoss bool
+		leader     string
+	}{{0, false, "n3:5432"}, {2 << 20, false, ""}, {2 << 20, true, "n3:5432"}} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		w.servers[0].up = false
+		w.promoteByHand(w.servers[2])
+		w.advance(time.Minute)
+		w.checkServers()
+		step, _, err := w.buildInput().planAdoptCommand("n3:5432", c.acceptLoss)
+		must(t, err)
+		w.apply(step)
+		w.servers[1].received += c.late
+		w.advance(time.Second)
+		if last := w.runUntilStable(); w.decree.Leader != c.leader {
+			t.Errorf("%+v: leader %q, %s", c, w.decree.Leader, last.Why)
+		}
+	}
+}

@@ -129,7 +129,7 @@ func (in *Input) listRecordedLosses() (all []recordedLoss) {
 
 // listLossesForAgent returns the WAL that an agent may discard. A failover cannot see the end of the
 // former leader's WAL, so it gives up as much beyond the known end as it may lose at all. With
-// synchronous replication no commit after the branch point was confirmed, however much WAL it took.
+// synchronous replication any amount counts as unconfirmed. The current setting applies to earlier changes too.
 func (in *Input) listLossesForAgent() (all []agentproto.Loss) {
 	for _, l := range in.listRecordedLosses() {
 		loss := agentproto.Loss{

@@ -10,7 +10,7 @@ import (
 )
 
 // An agent lets its server accept writes only under a lease. It gets one from the coordinator, or
-// by proving that the nodes that could be promoted still receive the server's WAL. A follower is
+// by proving that all other nodes that are not dead still receive the server's WAL. A follower is
 // promoted only after the former leader's agent has confirmed the fence, or both kinds of lease have
 // expired.
 
@@ -58,7 +58,7 @@ func (in *Input) isServerAt(n *Node, address string) bool {
 // the former leader may be restored.
 func (in *Input) hasTargetRefusedPromotion() bool {
 	n := in.nodeAt(in.Decree.Change.Target)
-	return n != nil && n.isReachable() && n.Follower && n.Refused[PromoteNode] != "" && !in.hasPromoteHookSucceeded(n)
+	return n != nil && n.isReachable() && n.Follower && n.Refused[PromoteNode] != "" && !in.mayHaveAcceptedPromotion(n)
 }
 
 // stalledFollowerTimeouts is how many times Timeout a follower of the current timeline may make no

@@ -61,6 +61,7 @@
 //	dead.go         servers that an operator has declared dead
 //	unchecked.go    a former leader that may have crashed before its first checkpoint
 //	outdated_record.go  a proxy that has missed a leader change, and is to vote alone
+//	missing_slot.go  a follower whose replication slot is missing on the leader
 //	leftover_slots.go  the unused replication slots of a former leader
 //	promote.go      promoting, publishing and routine upkeep
 //	target_restored.go  a target that has lost WAL since it was chosen

@@ -8,8 +8,8 @@ import (
 )
 
 // planUnlistedLeader plans the next action while the recorded leader is not among the nodes. In mode Promote
-// the record stays, because without it any promoted or restored server would become the leader. No failover
-// begins by itself, because nothing checks whether the leader has failed, or how much it has written.
+// the record stays until the leader is found at another address, because without it any promoted or restored server would
+// become the leader. A failover begins only to adopt a rival, because nothing checks whether the leader has failed.
 func (in *Input) planUnlistedLeader() Step {
 	d := &in.Decree
 	why := d.Leader + " is no longer a configured node"

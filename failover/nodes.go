@@ -28,8 +28,8 @@ func (r *Runner) startProbe(p *probe) {
 }
 
 // SetNodes replaces the managed nodes and their Patroni URLs (see Options.Patroni). The state of
-// removed nodes is discarded. While the leader is not among the nodes, writes fail and no failover
-// begins by itself.
+// removed nodes is discarded. While the leader is not among the nodes, writes fail and no follower
+// is promoted automatically.
 func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()

@@ -132,8 +132,10 @@ type Change struct {
 	FenceHookDone bool `json:"fence_hook_done,omitempty"`
 	// EndIsFinal is set if End was read from the former leader after it had become a follower.
 	EndIsFinal bool `json:"end_is_final,omitempty"`
-	// Adopt is the rival that an operator has made the next leader, whatever it lacks.
+	// Adopt is the rival that an operator has made the next leader.
 	Adopt string `json:"adopt,omitempty"`
+	// AcceptsLoss is set if Adopt may lack anything. Otherwise mode Promote checks it again once writes have stopped.
+	AcceptsLoss bool `json:"accepts_loss,omitempty"`
 	// Rivals holds the addresses of the promoted rivals that have blocked the change.
 	Rivals []string `json:"rivals,omitempty"`
 	// AcceptSlotLoss repeats the field of a switchover's Wish.

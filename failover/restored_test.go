@@ -396,13 +396,25 @@ func TestLeaderMayResumeBesideAFollowerThatWasAhead(t *testing.T) {
 
 // A recovery conflict can cancel the query that waits for the promotion, which goes on.
 func TestOldLeaderIsNotRestoredAfterARequestThatMayHavePromoted(t *testing.T) {
-	for _, requested := range []int64{0, 7} {
+	for _, c := range []struct {
+		requests PromotionRequests
+		refusal  string
+		restored bool
+	}{
+		{PromotionRequests{}, "permission denied", true},
+		{PromotionRequests{Known: true, Run: 7}, "cancelled", false},
+		{PromotionRequests{Known: true}, connectionFailure + "too many clients", true},
+		{PromotionRequests{}, connectionFailure + "too many clients", false},
+	} {
 		in := newAgentInput()
 		in.setChange(Failover, Promotion, in.Nodes[1].Address)
 		in.Voters, in.Sights = 1, []Sight{{Leader: in.Decree.Change.Old}}
-		in.Nodes[1].Refused, in.Requests.Run = map[Do]string{PromoteNode: "cancelled"}, requested
-		if s := in.planPromotion(); (s.Do == Decide) != (requested == 0) {
-			t.Errorf("request to run %d: %v (%s)", requested, s.Do, s.Why)
+		in.Nodes[1].Refused, in.Requests = map[Do]string{PromoteNode: c.refusal}, c.requests
+		if s := in.planPromotion(); (s.Do == Decide) != c.restored {
+			t.Errorf("%+v: %v (%s)", c, s.Do, s.Why)
+		}
+		if fence := in.explainAgentFence(&in.Nodes[0], 2, in.Now); (fence == "") != c.restored {
+			t.Errorf("%+v: fence %q", c, fence)
 		}
 	}
 }

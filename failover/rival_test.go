@@ -144,7 +144,7 @@ func TestRivalNeverLosesACommit(t *testing.T) {
 
 	trustsRivals := func(in *Input) {
 		if rival, c := in.findPromotedRival(), in.Decree.Change; rival != nil && c != nil {
-			c.Adopt = rival.Address
+			c.Adopt, c.AcceptsLoss = rival.Address, true
 		}
 	}
 	found := &failureRecorder{filter: "acknowledged"}

@@ -9,7 +9,7 @@ import (
 
 // The proxies keep the leader's synchronous replication state in memory. So that a failover can
 // follow a restart of all proxies, the coordinator also stores it in the replicated state. It does
-// so only when a server or synchronous_standby_names changes, and commits do not wait for that.
+// so only when a server, synchronous_standby_names or another field of StoredSync changes, and commits do not wait for that.
 //
 // The stored state can therefore be out of date. Since it was stored, a standby may have
 // reconnected, and synchronous_standby_names may have named other nodes or fewer of them. A failover

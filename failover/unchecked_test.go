@@ -119,7 +119,7 @@ func TestUncheckedServerIsAdoptedOnlyOnCommand(t *testing.T) {
 	w.reportMissingCheckpoint(0) // the promotion has removed standby.signal
 	w.reportMissingCheckpoint(3)
 	w.expectBlocked(w.runFor(3*w.settings.Timeout), uncheckedProblem, "lsnproxy server adopt")
-	w.decree.Change.Adopt = "n1:5432"
+	w.decree.Change.Adopt, w.decree.Change.AcceptsLoss = "n1:5432", true
 	w.runFor(w.settings.Timeout)
 	if w.expectLeader("n1:5432"); len(w.stored.NoCheckpointOn) > 0 {
 		t.Errorf("still stored: %v", w.stored.NoCheckpointOn)

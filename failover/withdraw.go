@@ -72,7 +72,13 @@ const failedHookGrace = 8 * time.Second
 // opposite for a failed hook, but without a limit a broken one would keep a healthy former leader from accepting writes.
 func (in *Input) mayStillBePromoted(target *Node) bool {
 	failedAt := target.hook.promoteFailedAt
-	return in.Requests.Run != 0 || in.hasPromoteHookSucceeded(target) || failedAt != 0 && in.Now.Since(failedAt) < failedHookGrace
+	return in.mayHaveAcceptedPromotion(target) || failedAt != 0 && in.Now.Since(failedAt) < failedHookGrace
+}
+
+// mayHaveAcceptedPromotion reports whether a request may have taken effect, although the latest one has failed. A refusal by the
+// server would have met an earlier coordinator too, but a failed connection says nothing about that one's request.
+func (in *Input) mayHaveAcceptedPromotion(target *Node) bool {
+	return in.Requests.Run != 0 || in.hasPromoteHookSucceeded(target) || !in.Requests.Known && isConnectionFailure(target.Refused[PromoteNode])
 }
 
 // isTargetLost reports whether the target has stopped responding before its promotion.

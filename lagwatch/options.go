@@ -13,7 +13,7 @@ func (w *Watcher) currentOptions() *Options { return w.options.Load() }
 // settings apply immediately. The fields Newest, Newer, Acknowledged and Log keep their old values.
 func (w *Watcher) SetOptions(o Options) {
 	was := w.currentOptions()
-	o.Newest, o.Newer, o.Log = was.Newest, was.Newer, was.Log
+	o.Newest, o.Newer, o.Acknowledged, o.Log = was.Newest, was.Newer, was.Acknowledged, was.Log
 	o = o.withDefaults()
 	w.options.Store(&o)
 	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) {
