@@ -69,10 +69,10 @@ func (a *agent) repeatArchiveStep(ctx context.Context, step func(*state) error, 
 		if s, _ = a.snapshot(); !s.active || !s.verified {
 			continue
 		}
-		problem := ""
+		problem, failedBefore := "", delay != 0
 		if err := step(&s); err == nil || ctx.Err() != nil {
 			delay = 0
-		} else if delay = min(max(2*delay, s.timeout/3), maxRetryDelay); delay > s.timeout/3 {
+		} else if delay = min(max(2*delay, s.timeout/3), maxRetryDelay); failedBefore {
 			problem = err.Error()
 			a.Log.Error("could not archive WAL", "error", err, "retry_in", delay)
 		}

@@ -9,12 +9,12 @@
 //   - One for each proxy sends it a request several times a second.
 //   - The observer reads the server's state from its files.
 //   - The fence suspends and resumes the server. It waits for no disk and no network.
-//   - The prover renews the lease through the other nodes while no coordinator answers. Another
-//     goroutine then also looks for a lease that the coordinator has published on the server.
+//   - The prover renews the lease through the other nodes while no coordinator answers. Two other
+//     goroutines then look for a lease that the coordinator has published on this server or another.
 //   - The repairer does the slow work: it writes the start guard, and stops, starts and rejoins the
 //     server.
 //   - One goroutine repeats the self-test, and one looks for another server at the node's address.
-//   - One copies the WAL that leader changes have left, and one archives it.
+//   - One copies the WAL that leader changes have left, one archives it, and one looks for foreign WAL in the archive.
 //
 // # Invariants
 //
@@ -31,6 +31,8 @@
 //	server_lease.go  reading a lease that the coordinator publishes on a server
 //	plan.go     choosing the next repair; plan_guard.go decides when a leader has its guard
 //	repair.go   carrying out repairs
+//	shutdown.go stopping a leader
+//	locks.go    noticing that a catalog lock blocks a server in recovery
 //	start.go    checking that a start as a follower discards no commit
 //	skipped_wal.go  noticing that a former leader has followed without its own WAL
 //	exit.go     leaving the server safe when the agent exits
@@ -44,5 +46,6 @@
 //	selftest.go the self-test
 //	restart.go  finding out whether the server would start again
 //	archive.go  archiving the WAL that a former leader has not
+//	foreign_wal.go  finding WAL in the archive that the leader did not write
 //	backlog.go  copying that WAL before the server can delete it
 package agent

@@ -6,7 +6,7 @@ import (
 )
 
 // prepareForExit leaves the server in a state that is safe without an agent: it is not suspended, and a leader has its guard
-// unless it may lead in a maintenance window. A lease is no such exception, because nothing would write the guard at its end.
+// unless that is dormant, or it may lead in a maintenance window. A lease is no such exception, because nothing would write the guard at its end.
 func (r *repairer) prepareForExit(ctx context.Context) error {
 	r.observeServer()
 	r.updateSituation(ctx)

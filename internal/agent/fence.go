@@ -7,6 +7,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 )
 
 // The fence suspends the server's processes with SIGSTOP. That takes effect at once, no client can
@@ -37,10 +39,11 @@ func (a *agent) applyFence() (wait time.Duration, log func()) {
 	log = func() {}
 	a.update(func(s *state) bool {
 		why, recheck := s.explainFence(time.Now())
-		wait = min(recheck, s.timeout/3)
+		longest := agentproto.LeasePace(s.timeout) / 3 // a service manager's watchdog expects Alive
+		wait = min(recheck, longest)
 		switch {
 		case why != "" && s.isSuspended():
-			wait = s.timeout / 3
+			wait = longest
 			return false
 		case why != "":
 			if err := suspendServer(s.server.dir); err != nil {
@@ -60,6 +63,8 @@ func (a *agent) applyFence() (wait time.Duration, log func()) {
 			if err := signalProcesses(s.server.dir.findServerProcesses(), syscall.SIGCONT); err != nil {
 				log = func() { a.Log.Error("could not resume the server", "error", err) }
 			}
+		case s.server.pid != 0: // its role is unknown until the control file can be read again
+			return false
 		}
 		s.suspendedAt = time.Time{}
 		return true

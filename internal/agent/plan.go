@@ -252,7 +252,7 @@ func (s *situation) planForFollower() (action, string) {
 		return emptyGuard, "the server follows " + s.order.OtherLeader
 	case s.hasGuard && s.guard.Promoted && s.server.hasStandbySignal:
 		return stopFollower, "someone has promoted or restored the server, and its WAL could pass for the leader's"
-	case s.hasGuard && s.lacksRoom:
+	case s.hasGuard && s.lacksRoom && s.server.hasStandbySignal:
 		return stopFollower, "the disk is too full for a rejoin, and a restartpoint would delete WAL that is not archived"
 	case s.needsStopForBacklog():
 		return stopForBacklog, "it needs a rejoin, and a restartpoint would delete WAL that is not archived"

@@ -211,6 +211,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			s.order.OtherLeader, s.order.Fence, s.order.Rejoin = "n2:1", "replaced", "diverged"
 		}
 		s.order.Timeline = 1 + random.Uint32N(2)
+		s.lacksRoom, s.order.WasAhead, s.order.Bystander = unlikely(), unlikely(), unlikely()
 		s.server.singleUser = s.server.pid != 0 && !s.server.writable && unlikely()
 		s.hasGuard = s.hasGuard && (s.server.hasStandbySignal || unlikely())
 		if s.hasGuard && unlikely() {
@@ -233,7 +234,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"a refused server stays stopped":         next == startServer && s.refused,
 			"a replaced leader waits for an order":   next == startServer && !s.hasCurrentOrder(now) && s.order.Timeline > s.guard.Timeline,
 			"a restored leader stays stopped":        next == startServer && (s.order.Restored || s.guard.Restored && !s.hasCurrentOrder(now)),
-			"only a suspect follower is stopped":     next == stopFollower && (!s.order.Restored && !s.guard.Promoted && !s.skippedWAL || s.server.writable || !s.server.hasStandbySignal),
+			"only a suspect follower is stopped":     next == stopFollower && (!s.order.Restored && !s.guard.Promoted && !s.skippedWAL && !s.lacksRoom || s.server.writable || !s.server.hasStandbySignal),
 			"a stop for a backlog precedes a rejoin": next == stopForBacklog && (s.order.OtherLeader == "" || s.order.Maintenance || s.order.Following || s.server.writable),
 			"only a leader loses its guard":          next == removeGuard && s.active && !mayLead,
 			"a leader gets its guard back":           exposed && !mayLead && next != writeGuard && next != resumeLeader,

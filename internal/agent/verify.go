@@ -86,9 +86,10 @@ func (a *agent) verifyNode(ctx context.Context) error {
 	if a.observeServer(); errors.Is(err, errServerChanged) || !a.hasSameServerProcess(&s) {
 		return nil
 	}
+	before := a.wasVerifiedBefore() // it reads files, for which the fence must not wait
 	a.update(func(s *state) bool {
 		was := s.verified
-		s.verified = err == nil || (was || s.server.pid != 0 && a.wasVerifiedBefore()) && !errors.As(err, new(mismatchError))
+		s.verified = err == nil || (was || s.server.pid != 0 && before) && !errors.As(err, new(mismatchError))
 		s.cannotFence = !s.verified
 		return s.verified != was
 	})

@@ -172,3 +172,12 @@ func TestAgentThatCannotReadTheControlFileCannotFence(t *testing.T) {
 		t.Errorf("the agent does not count again: %v", err)
 	}
 }
+
+func TestSuspensionIsRememberedWhileTheControlFileIsUnreadable(t *testing.T) {
+	for pid, remembered := range map[int]bool{0: false, 9: true} {
+		a := &agent{changed: make(chan struct{}), state: state{timeout: time.Hour, suspendedAt: time.Now(), server: serverState{pid: pid}}}
+		if wait, _ := a.applyFence(); a.state.isSuspended() != remembered || wait > time.Second {
+			t.Errorf("process %d: suspended %t, next check in %v", pid, a.state.isSuspended(), wait)
+		}
+	}
+}
