@@ -128,7 +128,9 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	}
 	leaveToServer := j.archiveMode == "always" && command == "" // only the server can use its archive_library
 	if !leaveToServer {
-		if err := j.moveBacklog(j.findFirstSegmentToCopy(ctx, d)); err != nil {
+		if err := j.moveBacklog(j.findFirstSegmentToCopy(ctx, d)); errors.Is(err, errStarted) {
+			return err
+		} else if err != nil {
 			j.Log.Warn("could not move the WAL that is not archived", "error", err)
 		}
 	}

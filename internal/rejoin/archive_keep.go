@@ -86,6 +86,9 @@ func (j *job) moveBacklog(before uint64) error {
 	if err != nil || len(segments) == 0 {
 		return err
 	}
+	if err := j.checkStillStopped(); err != nil {
+		return err
+	}
 	if err := j.removeSlots(listSlots(j.data)); err != nil {
 		return err
 	}

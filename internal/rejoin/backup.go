@@ -287,7 +287,7 @@ func (j *job) removeAbandonedCopy() error {
 }
 
 // swapDataDir moves the current data directory aside, under the given timestamp, and puts newDir in its
-// place. It keeps the replaced directory only if it may hold data that no other server has.
+// place.
 func (j *job) swapDataDir(newDir, timestamp string) (err error) {
 	oldDirPath := j.data + "." + timestamp + oldDataDirMark
 	if j.newDirLock, err = lockDir(newDir); err != nil {
@@ -302,6 +302,14 @@ func (j *job) swapDataDir(newDir, timestamp string) (err error) {
 	if err := j.sync(filepath.Dir(j.data)); err != nil {
 		j.Log.Warn("could not sync the parent of the data directory", "error", err)
 	}
+	if err := j.disposeOfOldDataDir(oldDirPath, timestamp); err != nil { // the copy is in place, and can be started
+		j.Log.Warn("could not remove an old data directory", "error", err)
+	}
+	return nil
+}
+
+// disposeOfOldDataDir keeps the replaced directory only if it may hold data that no other server has.
+func (j *job) disposeOfOldDataDir(oldDirPath, timestamp string) error {
 	if j.isRedundant() && !(j.uncompared && j.Keep > 0) { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
 	}

@@ -360,7 +360,8 @@ func TestClone(t *testing.T) {
 	}
 	must(t, os.Symlink(AgentGuardFile, filepath.Join(n.DataDir(), "standby.signal"))) // an agent has written it meanwhile
 	must(t, leader.Set(soon(t), "recovery_min_apply_delay", "0"))                     // the copy must not be delayed
-	must(t, (&localServer{Rejoin: r}).appendToFile(leader.DataDir()+"/postgresql.conf", "recovery_min_apply_delay = '1h'\n"))
+	conf, err := os.ReadFile(leader.DataDir() + "/postgresql.conf")
+	must(t, errors.Join(err, leader.WriteFile("postgresql.conf", append(conf, "recovery_min_apply_delay = '1h'\n"...))))
 	must(t, errors.Join(os.Symlink("postgresql.conf", leader.DataDir()+"/linked.conf"), os.Symlink(AgentGuardFile, leader.DataDir()+"/standby.signal")))
 	same := *r
 	if err := same.Clone(soon(t), CloneOptions{Name: strings.ToUpper(leader.Name())}); err == nil || !strings.Contains(err.Error(), "has the name") {

@@ -30,7 +30,7 @@
 //	environment.go  the server's environment variables
 //	shell.go        the variables that a shell command needs
 //	process.go      the server's process and its lock files
-//	leader.go       checks and slots on the leader
+//	leader.go       checks on the leader
 //	conninfo.go     the connection strings for the leader
 //	login.go        the choice of the server's primary_conninfo
 //	watch.go        noticing that the leader is lost
@@ -54,6 +54,7 @@
 //	guard.go        crash recovery; keeping a half-changed server from starting
 //	slot.go         the replication slot on the leader
 //	backup.go       pg_basebackup
+//	backup_links.go  the symbolic links that it omits
 //	directories.go  where a copy goes
 //	old_data.go     keeping and removing old data directories
 //	links.go        tablespace and WAL directories, and whose data they hold

@@ -78,6 +78,14 @@ func AddMissingVariables(env, own []string, isWanted func(name string) bool) []s
 	return env
 }
 
+// listOOMVariables returns this process's variables for the OOM killer that the server lacks. The postmaster inherits
+// this process's protection, and needs them to end it for its children.
+func listOOMVariables(own, server []string) []string {
+	return AddMissingVariables(nil, own, func(name string) bool {
+		return strings.HasPrefix(name, "PG_OOM_ADJUST_") && !hasVariable(server, name)
+	})
+}
+
 // checkVariables fails if the command in a setting uses a variable that env lacks.
 func checkVariables(setting, command string, env []string) error {
 	if name := findUnsetVariable(command, env); name != "" {

@@ -149,3 +149,10 @@ func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
 		}
 	}
 }
+
+func TestServerGetsTheMissingOOMVariables(t *testing.T) {
+	own := []string{"PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE=0", "OTHER=1"}
+	if got := listOOMVariables(own, []string{"PG_OOM_ADJUST_VALUE=100"}); len(got) != 1 || got[0] != own[0] {
+		t.Error(got)
+	}
+}

@@ -43,7 +43,7 @@ type Rejoin struct {
 	KeepAll bool
 
 	// DeleteRedundant lets a base backup delete a follower that has only fallen behind, even with KeepAll,
-	// if space is short and another follower streams from the leader.
+	// after the copy if its WAL was compared, and before it if space is short and another follower streams from the leader.
 	DeleteRedundant bool
 
 	// MayDiscard, if not nil, is asked about each commit that the leader lacks. Unless it allows all of
@@ -98,7 +98,7 @@ func (r *Rejoin) Run(ctx context.Context) error {
 }
 
 // Follow works like Run, then starts the server with the given command-line options, and waits until it
-// streams current WAL from the leader. Empty options mean those that the server last ran with.
+// streams current WAL from the leader, unless it is a delayed standby. Empty options mean those that the server last ran with.
 func (r *Rejoin) Follow(ctx context.Context, options string) error {
 	return r.withJob(ctx, func(j *job, ctx context.Context) error { return j.follow(ctx, options) })
 }
@@ -206,6 +206,7 @@ type job struct {
 	needsLoginVariables bool // upstream does not work with the server's variables
 
 	copyReason error // if not nil, why a base backup is needed instead of a rewind
+	rewound    bool  // the server's diverged WAL and commits are gone
 
 	unmarked     map[string]uint64 // listUnmarkedSegments, before the server was stopped
 	leftToServer []string          // the files that the server will archive itself as a follower
@@ -432,6 +433,9 @@ func (j *job) addServerStateToError(err error) error {
 	}
 	if j.inconsistent {
 		return fmt.Errorf("%w; the server is stopped and must not be started until it has rejoined: run the command again", err)
+	}
+	if j.rewound || j.copied {
+		return fmt.Errorf("%w; the server is stopped, and has already been rewound or replaced", err)
 	}
 	return fmt.Errorf("%w; the server is stopped, and the data in %s is unchanged", err, j.data)
 }

@@ -43,6 +43,8 @@ func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
 		if err := j.keepUnarchivedWAL(ctx, d); err != nil {
 			return d, fmt.Errorf("%w: %w", errBacklogNotKept, err)
 		}
+	} else if needsBackup(err) && j.HasUnarchivedWAL() {
+		j.Log.Warn("the server's WAL cannot be read, so what it has not archived stays in the old data directory; take a new backup")
 	}
 	return d, err
 }
@@ -95,6 +97,7 @@ func (j *job) rewind(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	j.rewound = true
 	next, err := j.firstNeededSegment(ctx)
 	if err == nil {
 		err = j.checkSegmentAvailable(ctx, next)

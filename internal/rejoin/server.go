@@ -273,15 +273,6 @@ func (h *localServer) writeFile(path string, text []byte) error {
 	return h.sync(filepath.Dir(path))
 }
 
-func (h *localServer) appendToFile(path, lines string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString("\n" + lines)
-	return errors.Join(err, f.Close(), h.sync(path))
-}
-
 // FileMode returns the permissions for a file in a data directory, which may allow its group to read.
 func FileMode(data string) os.FileMode {
 	if st, err := os.Stat(data); err == nil {

@@ -101,7 +101,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	go func() {
 		defer close(ended)
 		dropServicePriority()
-		err = h.runAsServer(ctx, nil, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
+		err = h.runAsServer(ctx, listOOMVariables(os.Environ(), h.serverEnvironment()), "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
 		if err == nil && !h.isRunning() { // PostgreSQL 18's pg_ctl takes a follower's failed start for a recovery target's shutdown
 			err = errors.New("it has ended during its start")
 		}
