@@ -149,7 +149,10 @@ func buildShowHelpRows(s *Source) [][]string {
 		rows = append(rows, []string{"SWITCHOVER [TO 'HOST:PORT'] [ACCEPT SLOT LOSS]", "promote a follower to leader in a planned switchover"})
 	}
 	if s.SetDead != nil {
-		rows = append(rows, deadServerCommands...)
+		rows = append(rows, deadServerCommands[:2]...)
+	}
+	if s.Adopt != nil {
+		rows = append(rows, deadServerCommands[2])
 	}
 	if s.Maintain != nil {
 		rows = append(rows, []string{"MAINTENANCE ON [FOR '10min']", "start a maintenance window, during which an unresponsive leader is not replaced"},

@@ -126,7 +126,7 @@ func explainRequestError(host, defaultAddress string, err error) error {
 	} else {
 		err = fmt.Errorf("no response from a proxy at %s: %w", host, err)
 	}
-	if (closed || errors.Is(err, context.DeadlineExceeded)) && detail != nil && detail.Op == "Post" {
+	if (closed || errors.Is(err, context.DeadlineExceeded)) && detail != nil && detail.Op != "Get" {
 		return fmt.Errorf("%w; the command may still be in progress: see lsnproxy status", err)
 	}
 	return err
