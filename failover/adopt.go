@@ -58,6 +58,8 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, and no running proxy has seen that server fail", lost, c.Old)
 	case lost > in.MaxLost:
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", lost, c.Old, in.MaxLost)
+	case c.WasShutDown && lost > 0:
+		return fmt.Sprintf("%s has not failed, but was shut down for a switchover, and has written %d bytes that it lacks", c.Old, lost)
 	case in.isLeaderBackWithMoreWAL(rival):
 		return fmt.Sprintf("%s runs again, and has WAL that it lacks", c.Old)
 	case outlived && lost > 0:
@@ -140,7 +142,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		return Step{}, "", err
 	}
 	in.hideDeadNodes()
-	working := in.explainLeaderMayWrite()
+	working := in.explainUnfailedLeader()
 	n := in.nodeAt(node.Address)
 	if n == nil || !n.isReachable() || !in.inCluster(n) || n.Follower {
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is not a running primary of this cluster, or it is declared dead", address)
@@ -192,11 +194,14 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	return step, effect + "\nDATA LOSS ACCEPTED: the commits that it lacks are lost. Agents rewind the other servers, or ask for lsnproxy rejoin.", nil
 }
 
-// explainLeaderMayWrite returns why the recorded leader may still accept writes, whatever this proxy sees, or "".
-func (in *Input) explainLeaderMayWrite() string {
+// explainUnfailedLeader returns why the latest leader does not count as failed, whatever this proxy sees of it, or "".
+func (in *Input) explainUnfailedLeader() string {
+	if c := in.Decree.Change; in.Decree.Leader == "" && c != nil && c.Trigger == Switchover {
+		return c.Old + " has not failed, and a switchover is in progress"
+	}
 	if leader := in.nodeAt(in.Decree.Leader); leader != nil {
 		if why := in.explainWorkingLeader(*leader); why != "" {
-			return leader.Address + " may still accept writes, because " + why
+			return leader.Address + " may still accept writes, because " + why + "; if it has just failed, try again"
 		}
 	}
 	return ""

@@ -169,3 +169,44 @@ func TestAdoptCommandLosesNoCommitWithoutItsFlag(t *testing.T) {
 		}
 	}
 }
+
+func TestAdoptCommandWithoutItsFlagYieldsToAReturnedLeader(t *testing.T) {
+	for acceptLoss, want := range map[bool]string{false: "n1:5432", true: "n3:5432"} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		w.servers[0].up = false
+		w.promoteByHand(w.servers[2])
+		w.advance(time.Minute)
+		w.checkServers()
+		step, _, err := w.buildInput().planAdoptCommand("n3:5432", acceptLoss)
+		must(t, err)
+		w.apply(step)
+		w.servers[0].up = true
+		w.advance(time.Second)
+		w.checkServers()
+		if last := w.runUntilStable(); w.decree.Leader != want {
+			t.Errorf("accepts loss %t: leader %q, %s", acceptLoss, w.decree.Leader, last.Why)
+		}
+	}
+}
+
+func TestSwitchoverGivesUpNoWALForARival(t *testing.T) {
+	for shutDownAt, want := range map[int64]string{0: "n3:5432", 1: ""} { // 0: the leader has failed meanwhile
+		w := newWorldWithStaleFollower(t)
+		w.storeSync(new(w.buildInput()))
+		in := w.buildInput()
+		c := in.newLeaderChange(Switchover, "")
+		c.ShutDownAt = shutDownAt
+		w.apply(in.newLeaderRecordStep(Fence, "", 1, c, "switchover"))
+		w.promoteByHand(w.servers[2])
+		if _, _, err := w.buildInput().planAdoptCommand("n3:5432", false); err == nil || !strings.Contains(err.Error(), "switchover is in progress") {
+			t.Errorf("the command gives %v", err)
+		}
+		w.servers[0].up = false
+		w.apply(new(w.buildInput()).continueAsFailover("late"))
+		w.advance(time.Minute)
+		if last := w.runUntilStable(); w.decree.Leader != want || want == "" && !strings.Contains(last.Why, "shut down for a switchover") {
+			t.Errorf("shut down at %d: leader %q, %s", shutDownAt, w.decree.Leader, last.Why)
+		}
+	}
+}

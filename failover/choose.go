@@ -18,10 +18,11 @@ func (in *Input) planFailover() Step {
 		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
-	if n := in.nodeAt(c.Adopt); n != nil && in.isRival(n) {
-		return in.planAdoption(n)
+	back := c.Stall == "" && in.isOldLeaderBack() // a stalled leader has been reachable all along
+	if n := in.nodeAt(c.Adopt); n != nil && in.isRival(n) && (c.AcceptsLoss || !back) {
+		return in.measureOldLeaderFirst(in.planAdoption(n))
 	}
-	if c.Stall == "" && in.isOldLeaderBack() { // a stalled leader has been reachable all along
+	if back {
 		return in.restoreOldLeader(fmt.Sprintf("%s became reachable again before any follower was promoted", c.Old))
 	}
 	if s, ok := in.planKeepSilentLeader(); ok {

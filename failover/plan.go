@@ -143,6 +143,8 @@ type Change struct {
 	// ShutDownAt is when a switchover told the former leader's agent to shut that server down, in
 	// Unix milliseconds. Want is then the follower to promote.
 	ShutDownAt int64 `json:"shut_down_at,omitempty"`
+	// WasShutDown is set if a failover completes such a switchover. The former leader has then not failed.
+	WasShutDown bool `json:"was_shut_down,omitempty"`
 
 	Target   string  `json:"target,omitempty"`
 	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen

@@ -188,7 +188,7 @@ func (in *Input) canUndoShutdown() bool {
 func (in *Input) continueAsFailover(why string) Step {
 	c := in.Decree.Change
 	d := *c
-	d.Trigger, d.Why, d.ShutDownAt = Failover, why, 0
+	d.Trigger, d.Why, d.ShutDownAt, d.WasShutDown = Failover, why, 0, c.ShutDownAt != 0
 	d.Sync = in.latestSyncReplicationState(c)
 	d.Returned = in.possiblyReconnectedStandbys(c)
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
