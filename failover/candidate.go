@@ -104,7 +104,7 @@ func queryInitializationTime(ctx context.Context, conn *pgx.Conn) (micros int64,
 	return micros, err
 }
 
-// comparePreference orders two candidates by health, priority and failover slots, the better one first. In
+// comparePreference orders two candidates by health, having only restarted, priority and failover slots, the better one first. In
 // mode Observe all candidates are equal, because the proxy cannot make one of them catch up.
 func (in *Input) comparePreference(a, b *Node) int {
 	if in.Mode == Observe {
@@ -112,7 +112,14 @@ func (in *Input) comparePreference(a, b *Node) int {
 	}
 	healthA, _ := in.assessCandidate(a)
 	healthB, _ := in.assessCandidate(b)
-	return cmp.Or(cmp.Compare(healthA, healthB), cmp.Compare(b.Priority, a.Priority), cmp.Compare(in.countFailoverSlots(b), in.countFailoverSlots(a)))
+	// Without an agent it would still be the leader, and keep its logical slots.
+	hasOnlyRestarted := func(n *Node) bool { return in.wouldHaveRemainedLeader(n) && in.findFollowerAheadOf(n) == nil }
+	return cmp.Or(
+		cmp.Compare(healthA, healthB),
+		trueFirst(hasOnlyRestarted(a), hasOnlyRestarted(b)),
+		cmp.Compare(b.Priority, a.Priority),
+		cmp.Compare(in.countFailoverSlots(b), in.countFailoverSlots(a)),
+	)
 }
 
 // rankCandidates returns the promotable nodes, the best one first. That is the target of an unfinished

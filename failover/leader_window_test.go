@@ -62,9 +62,11 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 			in.Nodes[1].Priority, in.Nodes[1].Received, in.Nodes[1].Replayed = 1, 900, 900
 			in.Decree.Change.CatchUps = map[string]int64{"n2:5432": in.Wall - in.Timeout.Milliseconds()}
 		}}, "n1:5432"},
-		"never":                   {[]func(*Input){never}, "n1:5432"},
-		"never, lost WAL":         {[]func(*Input){never, lacksWAL}, ""},
-		"never, with a successor": {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
+		"never":                    {[]func(*Input){never}, "n1:5432"},
+		"never, lost WAL":          {[]func(*Input){never, lacksWAL}, ""},
+		"beside a higher priority": {[]func(*Input){func(in *Input) { in.Nodes[1].Priority = 10 }}, "n1:5432"},
+		"stopped on purpose, beside a higher priority": {[]func(*Input){func(in *Input) { in.Nodes[0].demoted, in.Nodes[1].Priority = true, 10 }}, "n2:5432"},
+		"never, with a successor":                      {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
 	} {
 		in := newReturnedLeaderInput()
 		in.setChange(Failover, Fence, "")
