@@ -106,10 +106,11 @@ func TestFollowerAddressMoves(t *testing.T) {
 	m := startAddressChangeFixture(t)
 	conn, inTransaction := m.connect(t, ""), m.connect(t, "")
 	awaitFollower(t, conn, "SELECT 1")
+	mustExec(t, inTransaction, "SET lsnproxy.wait = '1min'") // by default, a follower that is 3 ms late is not used
 	mustExec(t, inTransaction, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
 	mustExec(t, inTransaction, "SELECT count(*) FROM moved")
 	if !servedByFollower(t, inTransaction) {
-		t.Fatal("the transaction is not on the follower")
+		t.Fatal("the transaction is not on the follower:", queryString(t, inTransaction, "SHOW lsnproxy.node"))
 	}
 	before := m.board.View().Nodes[1].Run
 
