@@ -112,14 +112,20 @@ func (in *Input) comparePreference(a, b *Node) int {
 	}
 	healthA, _ := in.assessCandidate(a)
 	healthB, _ := in.assessCandidate(b)
-	// Without an agent it would still be the leader, and keep its logical slots.
-	hasOnlyRestarted := func(n *Node) bool { return in.wouldHaveRemainedLeader(n) && in.findFollowerAheadOf(n) == nil }
 	return cmp.Or(
 		cmp.Compare(healthA, healthB),
-		trueFirst(hasOnlyRestarted(a), hasOnlyRestarted(b)),
+		trueFirst(in.hasOnlyRestarted(a), in.hasOnlyRestarted(b)),
 		cmp.Compare(b.Priority, a.Priority),
 		cmp.Compare(in.countFailoverSlots(b), in.countFailoverSlots(a)),
 	)
+}
+
+// hasOnlyRestarted reports whether n is the former leader, has the most WAL, and would still lead without its agent. After
+// a restart of all hosts, the proof of that may come too late. Its logical slots then suffice: no base backup has any,
+// and a rejoin would remove them.
+func (in *Input) hasOnlyRestarted(n *Node) bool {
+	keptSlots := in.isBackWithFlushedWAL(n) && !n.demoted && len(n.LogicalSlots) > 0
+	return (keptSlots || in.wouldHaveRemainedLeader(n)) && in.findFollowerAheadOf(n) == nil
 }
 
 // rankCandidates returns the promotable nodes, the best one first. That is the target of an unfinished

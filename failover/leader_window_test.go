@@ -79,6 +79,30 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	}
 }
 
+func TestColdStartKeepsTheLeaderWithLogicalSlots(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*Input)
+		target string
+	}{
+		"a follower is late": {func(*Input) {}, "n1:5432"},
+		"the agents are late": {func(in *Input) {
+			in.Nodes[0].Agent, in.Nodes[1].Agent, in.Nodes[2].Agent, in.Nodes[2].Failed = false, false, false, ""
+		}, "n1:5432"},
+		"restored from a base backup": {func(in *Input) { in.Nodes[0].LogicalSlots = nil }, "n2:5432"},
+		"restored from a snapshot":    {func(in *Input) { in.Nodes[0].Received, in.Nodes[0].Replayed = 900, 900 }, "n2:5432"},
+		"stopped on purpose":          {func(in *Input) { in.Nodes[0].demoted = true }, "n2:5432"},
+	} {
+		in := newReturnedLeaderInput()
+		in.setChange(Failover, Fence, "")
+		in.Nodes[0].Wrote, in.Decree.Change.End = 0, 0 // no running proxy has seen it lead
+		in.Nodes[0].LogicalSlots, in.Nodes[1].Priority = []LogicalSlot{{Name: "cdc"}}, 10
+		c.change(in)
+		if got := in.rankCandidates()[0].Address; got != c.target {
+			t.Errorf("%s: %s is preferred", name, got)
+		}
+	}
+}
+
 func TestUnflushedWALDoesNotBlockASecondChoice(t *testing.T) {
 	for _, returned := range []bool{true, false} {
 		in := newReturnedLeaderInput()
