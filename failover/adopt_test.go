@@ -191,22 +191,22 @@ func TestAdoptCommandWithoutItsFlagYieldsToAReturnedLeader(t *testing.T) {
 }
 
 func TestSwitchoverGivesUpNoWALForARival(t *testing.T) {
-	for shutDownAt, want := range map[int64]string{0: "n3:5432", 1: ""} { // 0: the leader has failed meanwhile
+	for wasShutDown, want := range map[bool]string{false: "n3:5432", true: ""} { // false: the leader has failed meanwhile
 		w := newWorldWithStaleFollower(t)
 		w.storeSync(new(w.buildInput()))
 		in := w.buildInput()
 		c := in.newLeaderChange(Switchover, "")
-		c.ShutDownAt = shutDownAt
+		c.WasShutDown = wasShutDown
 		w.apply(in.newLeaderRecordStep(Fence, "", 1, c, "switchover"))
 		w.promoteByHand(w.servers[2])
-		if _, _, err := w.buildInput().planAdoptCommand("n3:5432", false); err == nil || !strings.Contains(err.Error(), "switchover is in progress") {
+		if _, _, err := w.buildInput().planAdoptCommand("n3:5432", false); err == nil || !strings.Contains(err.Error(), "n1:5432 has not failed") {
 			t.Errorf("the command gives %v", err)
 		}
 		w.servers[0].up = false
 		w.apply(new(w.buildInput()).continueAsFailover("late"))
 		w.advance(time.Minute)
 		if last := w.runUntilStable(); w.decree.Leader != want || want == "" && !strings.Contains(last.Why, "shut down for a switchover") {
-			t.Errorf("shut down at %d: leader %q, %s", shutDownAt, w.decree.Leader, last.Why)
+			t.Errorf("shut down = %t: leader %q, %s", wasShutDown, w.decree.Leader, last.Why)
 		}
 	}
 }

@@ -11,7 +11,8 @@ const oldLeaderStartTimeouts = 10
 
 // planWaitForOldLeader returns a Step if the former leader may only be slower to start than its followers, as
 // after a restart of all hosts. It may have the only copy of commits and logical slots, and if no proxy has seen
-// its WAL, MaxLost would not limit the loss. The failover may have begun during the shutdown.
+// its WAL, MaxLost would not limit the loss. The failover may have begun during the shutdown. It also waits
+// for a leader that a switchover has shut down, if its followers lack WAL.
 func (in *Input) planWaitForOldLeader() (Step, bool) {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
@@ -25,7 +26,7 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 		}
 	}
 	switch {
-	case c.End != 0 && first <= old.Seen:
+	case c.End != 0 && first <= old.Seen && !in.wouldLoseWALOfShutDownLeader():
 		return Step{}, false
 	case in.Maintenance: // its agent starts nothing
 		return Step{Phase: Maintained, Node: c.Old, Why: c.Old + " may have more WAL than its followers: start it, or end the maintenance window"}, true
@@ -35,6 +36,13 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 	}
 	// No agent may have reported yet, so this applies without agents too.
 	return Step{Phase: Measure, Node: c.Old, Why: "waiting for " + c.Old + " to start"}, first != 0 && in.Now.Since(first) < in.Timeout
+}
+
+// wouldLoseWALOfShutDownLeader reports whether a promotion now would lose WAL of a leader that a switchover has
+// shut down. MaxLost is for a leader that has failed.
+func (in *Input) wouldLoseWALOfShutDownLeader() bool {
+	source := in.findCatchUpSource()
+	return in.Decree.Change.WasShutDown && source != nil && source.Received < in.oldLeaderEndLSN()
 }
 
 // planKeepSilentLeader returns a Step if the former leader may only be cut off from the proxies. A failover can

@@ -306,3 +306,47 @@ func TestFailoverDetachesNoFollowerThatHearsFromTheLeader(t *testing.T) {
 		}
 	}
 }
+
+// The target of a switchover stops during the leader's shutdown, or after it was chosen.
+func TestFailoverWaitsForALeaderThatWasShutDown(t *testing.T) {
+	for _, c := range []struct {
+		name                    string
+		lags, chosen, oldStarts bool
+		want                    string
+	}{
+		{"the old leader returns", true, false, true, "n1:5432"},
+		{"the target is declared dead", true, true, true, "n1:5432"},
+		{"the old leader does not return", true, false, false, "n3:5432"},
+		{"no WAL is missing", false, false, false, "n3:5432"},
+	} {
+		w := newWorld(t, 3, 3)
+		w.servers[0].agent = true
+		w.injectBug = func(in *Input) { in.Nodes[0].CanShutDown = true }
+		w.runFor(time.Second)
+		in := w.buildInput()
+		change := in.newLeaderChange(Switchover, "")
+		change.Want = "n2:5432"
+		w.apply(in.newLeaderRecordStep(Fence, "", 1, change, "switchover"))
+		for i := 0; w.decree.Change.ShutDownAt == 0; i++ {
+			if s := w.runFor(1); i > 100 {
+				t.Fatalf("%s: no shutdown is ordered: %+v", c.name, s)
+			}
+		}
+		if c.lags {
+			w.servers[2].received, w.servers[2].replayed = w.servers[2].received-8, w.servers[2].replayed-8
+		}
+		w.servers[0].up, w.servers[1].up = false, false
+		w.checkServers()
+		if in = w.buildInput(); c.chosen {
+			w.apply(in.newLeaderRecordStep(Choose, "", 1, w.decree.Change.withoutTarget(), "choosing again"))
+		}
+		if s := w.runFor(w.settings.Drain + 2*w.settings.Timeout); (w.decree.Leader == "") != c.lags {
+			t.Fatalf("%s: the leader is %q: %s", c.name, w.decree.Leader, s.Why)
+		}
+		if c.oldStarts {
+			w.servers[0].startAsFollower()
+		}
+		w.runFor(oldLeaderStartTimeouts * w.settings.Timeout)
+		w.expectLeader(c.want)
+	}
+}

@@ -143,7 +143,7 @@ type Change struct {
 	// ShutDownAt is when a switchover told the former leader's agent to shut that server down, in
 	// Unix milliseconds. Want is then the follower to promote.
 	ShutDownAt int64 `json:"shut_down_at,omitempty"`
-	// WasShutDown is set if a failover completes such a switchover. The former leader has then not failed.
+	// WasShutDown is set with ShutDownAt, and stays set if a failover completes the change. The former leader has not failed.
 	WasShutDown bool `json:"was_shut_down,omitempty"`
 
 	Target   string  `json:"target,omitempty"`

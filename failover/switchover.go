@@ -148,7 +148,7 @@ func (in *Input) planSwitchover() Step {
 	}
 	if old.CanShutDown {
 		next := *c
-		next.Want, next.ShutDownAt, next.End = target.Address, in.Wall, in.oldLeaderEndLSN()
+		next.Want, next.ShutDownAt, next.WasShutDown, next.End = target.Address, in.Wall, true, in.oldLeaderEndLSN()
 		next.Sync = in.latestSyncReplicationState(c)
 		return in.newLeaderRecordStep(Replay, "", in.Decree.Timeline, &next, "shutting down %s", old.Address)
 	}
@@ -188,7 +188,7 @@ func (in *Input) canUndoShutdown() bool {
 func (in *Input) continueAsFailover(why string) Step {
 	c := in.Decree.Change
 	d := *c
-	d.Trigger, d.Why, d.ShutDownAt, d.WasShutDown = Failover, why, 0, c.ShutDownAt != 0
+	d.Trigger, d.Why, d.ShutDownAt = Failover, why, 0
 	d.Sync = in.latestSyncReplicationState(c)
 	d.Returned = in.possiblyReconnectedStandbys(c)
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
