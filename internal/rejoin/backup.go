@@ -320,15 +320,13 @@ func (j *job) disposeOfOldDataDir(oldDirPath, timestamp string) error {
 	if err := errors.Join(old.markAllArchived(j.unshared), os.RemoveAll(old.path(otherWALGuard))); err != nil {
 		j.Log.Warn("could not prepare the old data directory for a start", "error", err)
 	}
-	if !j.isRedundant() { // a directory that is kept as a precaution must not displace one with lost transactions
-		if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {
-			return err
-		}
-	}
 	if j.Keep > 0 {
 		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "directory", oldDirPath)
 	}
-	return nil
+	if j.isRedundant() { // a directory that is kept as a precaution must not displace one with lost transactions
+		return nil
+	}
+	return j.pruneOldDataDirs(max(j.Keep, 0))
 }
 
 // moveCopyIntoPlace replaces the rest of a deleted data directory with the copy inside it. The server

@@ -107,3 +107,18 @@ func TestAgentDeletesDataOnlyIfSpaceIsShortAndAnotherFollowerStreams(t *testing.
 		return nil
 	}))
 }
+
+// The message must not suggest that nothing is left to save.
+func TestServerThatNeedsNoRewindIsReportedUnchanged(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, n.Stop(pgcluster.Fast))
+	must(t, u.newRejoin(n, leader).withJob(soon(t), func(j *job, ctx context.Context) error {
+		must(t, j.rewind(ctx))
+		if err := j.addServerStateToError(errors.New("no room")); !strings.Contains(err.Error(), "is unchanged") {
+			t.Error(err)
+		}
+		return nil
+	}))
+}

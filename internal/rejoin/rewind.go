@@ -64,7 +64,8 @@ func (j *job) rewind(ctx context.Context) error {
 		return err
 	}
 	how := "no rewind required"
-	switch method := d.chooseMethod(); method {
+	method := d.chooseMethod()
+	switch method {
 	case changeNothing, truncateWAL:
 		if method == truncateWAL {
 			if err = j.keepDivergedWAL(ctx, d); err == nil {
@@ -97,7 +98,7 @@ func (j *job) rewind(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	j.rewound = true
+	j.rewound = j.rewound || method != changeNothing
 	next, err := j.firstNeededSegment(ctx)
 	if err == nil {
 		err = j.checkSegmentAvailable(ctx, next)
