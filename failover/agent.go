@@ -136,6 +136,7 @@ func (r *Runner) AnswerAgent(request agentproto.Request) (agentproto.Response, e
 	record.recordStopOrder(request, response, topology.Now())
 	if response.Resume != 0 && record.resumedAt == 0 {
 		record.resumedAt = topology.Now()
+		record.lastResumed = record.resumedAt
 		r.wakeMainLoop()
 	}
 	a.records[n.Address] = record

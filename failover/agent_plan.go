@@ -117,6 +117,7 @@ type agentRecord struct {
 	seenOnServer  topology.Instant // when a session of the agent was last seen on the server
 	writableSince topology.Instant // when the agent first reported latest.Timeline
 	resumedAt     topology.Instant // see Node.Resumed
+	lastResumed   topology.Instant // see Node.lastResumed
 	led           leadership       // see Node.agentLed
 	stopOrderedAt topology.Instant // see Node.stopOrderedAt
 	demotedAt     topology.Instant // when a request last had Demoted set
@@ -133,7 +134,7 @@ type agentRecord struct {
 func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.Duration) {
 	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
 	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
-	n.agentLed, n.stopOrderedAt = r.led, r.stopOrderedAt
+	n.agentLed, n.stopOrderedAt, n.lastResumed = r.led, r.stopOrderedAt, r.lastResumed
 	n.demoted = r.demotedAt > n.Led // a health check can outlast the report, and an agent can fall silent
 	n.ForeignWAL = r.latest.ForeignWAL && (recent(r.heardAt) || recent(r.refusedAt))
 	switch {

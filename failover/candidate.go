@@ -42,6 +42,8 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 	restartedWithin := func(i int, timeouts time.Duration) bool {
 		return n.Restarts[i] != 0 && in.Now.Since(n.Restarts[i]) < timeouts*in.Timeout
 	}
+	// Normal restarts do not justify a loss of slots. After a crash, the agent would have started the server.
+	keepsCrashing := n.lastResumed != 0 && in.Now.Since(n.lastResumed) < singleRestartTimeouts*in.Timeout
 	switch {
 	case strings.Contains(n.Refused[StopReceiver], "SQLSTATE 53100"): // disk_full
 		return wouldCrash, "has a full disk"
@@ -51,7 +53,7 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 		return lacksWAL, "lacks WAL that it had sent as the leader"
 	case n.insideRecord:
 		return crashing, "waits inside a WAL record, and cannot catch up"
-	case restartedWithin(1, repeatedRestartTimeouts):
+	case restartedWithin(1, repeatedRestartTimeouts) && (keepsCrashing || !in.isNeededForItsSlots(n)):
 		return crashing, "has crashed or restarted repeatedly"
 	case restartedWithin(0, singleRestartTimeouts) && n.Address != in.Decree.Change.Old: // the former leader had to restart to become a follower
 		return doubtful, "has crashed or restarted recently"
@@ -104,8 +106,8 @@ func queryInitializationTime(ctx context.Context, conn *pgx.Conn) (micros int64,
 	return micros, err
 }
 
-// comparePreference orders two candidates by health, having only restarted, priority and failover slots, the better one first. In
-// mode Observe all candidates are equal, because the proxy cannot make one of them catch up.
+// comparePreference orders two candidates by health, the former leader's slots, priority and failover slots, the better
+// one first. In mode Observe all candidates are equal, because the proxy cannot make one of them catch up.
 func (in *Input) comparePreference(a, b *Node) int {
 	if in.Mode == Observe {
 		return 0
@@ -114,18 +116,10 @@ func (in *Input) comparePreference(a, b *Node) int {
 	healthB, _ := in.assessCandidate(b)
 	return cmp.Or(
 		cmp.Compare(healthA, healthB),
-		trueFirst(in.hasOnlyRestarted(a), in.hasOnlyRestarted(b)),
+		trueFirst(in.isNeededForItsSlots(a), in.isNeededForItsSlots(b)),
 		cmp.Compare(b.Priority, a.Priority),
 		cmp.Compare(in.countFailoverSlots(b), in.countFailoverSlots(a)),
 	)
-}
-
-// hasOnlyRestarted reports whether n is the former leader, has the most WAL, and would still lead without its agent. After
-// a restart of all hosts, the proof of that may come too late. Its logical slots then suffice: no base backup has any,
-// and a rejoin would remove them.
-func (in *Input) hasOnlyRestarted(n *Node) bool {
-	keptSlots := in.isBackWithFlushedWAL(n) && !n.demoted && len(n.LogicalSlots) > 0
-	return (keptSlots || in.wouldHaveRemainedLeader(n)) && in.findFollowerAheadOf(n) == nil
 }
 
 // rankCandidates returns the promotable nodes, the best one first. That is the target of an unfinished

@@ -335,7 +335,7 @@ func TestFailoverWaitsForALeaderThatWasShutDown(t *testing.T) {
 		if c.lags {
 			w.servers[2].received, w.servers[2].replayed = w.servers[2].received-8, w.servers[2].replayed-8
 		}
-		w.servers[0].up, w.servers[1].up = false, false
+		w.servers[0].up, w.servers[0].agent, w.servers[1].up = false, false, false // the agent may return too
 		w.checkServers()
 		if in = w.buildInput(); c.chosen {
 			w.apply(in.newLeaderRecordStep(Choose, "", 1, w.decree.Change.withoutTarget(), "choosing again"))

@@ -62,11 +62,9 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 			in.Nodes[1].Priority, in.Nodes[1].Received, in.Nodes[1].Replayed = 1, 900, 900
 			in.Decree.Change.CatchUps = map[string]int64{"n2:5432": in.Wall - in.Timeout.Milliseconds()}
 		}}, "n1:5432"},
-		"never":                    {[]func(*Input){never}, "n1:5432"},
-		"never, lost WAL":          {[]func(*Input){never, lacksWAL}, ""},
-		"beside a higher priority": {[]func(*Input){func(in *Input) { in.Nodes[1].Priority = 10 }}, "n1:5432"},
-		"stopped on purpose, beside a higher priority": {[]func(*Input){func(in *Input) { in.Nodes[0].demoted, in.Nodes[1].Priority = true, 10 }}, "n2:5432"},
-		"never, with a successor":                      {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
+		"never":                   {[]func(*Input){never}, "n1:5432"},
+		"never, lost WAL":         {[]func(*Input){never, lacksWAL}, ""},
+		"never, with a successor": {[]func(*Input){never, func(in *Input) { in.Nodes[1].Priority = 1 }}, "n2:5432"},
 	} {
 		in := newReturnedLeaderInput()
 		in.setChange(Failover, Fence, "")
@@ -79,23 +77,32 @@ func TestReturnedLeaderIsNoSuccessor(t *testing.T) {
 	}
 }
 
-func TestColdStartKeepsTheLeaderWithLogicalSlots(t *testing.T) {
+func TestReturnedLeaderIsPreferredForItsSlots(t *testing.T) {
+	own, copied := LogicalSlot{Name: "cdc", Failover: true}, LogicalSlot{Name: "cdc", Failover: true, Synced: true}
+	restartedTwice := func(in *Input) { in.Nodes[0].Restarts = [2]topology.Instant{in.Now, in.Now} }
 	for name, c := range map[string]struct {
 		change func(*Input)
 		target string
 	}{
-		"a follower is late": {func(*Input) {}, "n1:5432"},
-		"the agents are late": {func(in *Input) {
-			in.Nodes[0].Agent, in.Nodes[1].Agent, in.Nodes[2].Agent, in.Nodes[2].Failed = false, false, false, ""
+		"a restart": {func(*Input) {}, "n1:5432"},
+		"a restart of all hosts": {func(in *Input) {
+			in.Nodes[0].Wrote, in.Decree.Change.End = 0, 0
+			in.Nodes[0].Agent, in.Nodes[1].Agent, in.Nodes[2].Agent = false, false, false
 		}, "n1:5432"},
-		"restored from a base backup": {func(in *Input) { in.Nodes[0].LogicalSlots = nil }, "n2:5432"},
-		"restored from a snapshot":    {func(in *Input) { in.Nodes[0].Received, in.Nodes[0].Replayed = 900, 900 }, "n2:5432"},
-		"stopped on purpose":          {func(in *Input) { in.Nodes[0].demoted = true }, "n2:5432"},
+		"two restarts":            {restartedTwice, "n1:5432"},
+		"repeated crashes":        {func(in *Input) { restartedTwice(in); in.Nodes[0].lastResumed = in.Now }, "n2:5432"},
+		"no slots":                {func(in *Input) { in.Nodes[0].LogicalSlots = nil }, "n2:5432"},
+		"the follower has a copy": {func(in *Input) { in.Nodes[1].LogicalSlots = []LogicalSlot{copied} }, "n2:5432"},
+		"a base backup":           {func(in *Input) { in.Nodes[0].LogicalSlots, in.Nodes[1].LogicalSlots = nil, []LogicalSlot{copied} }, "n2:5432"},
+		"a snapshot without a later slot": {func(in *Input) {
+			in.Nodes[0].LogicalSlots, in.Nodes[1].LogicalSlots = []LogicalSlot{{Name: "earlier"}}, []LogicalSlot{copied}
+		}, "n2:5432"},
+		"a snapshot with less WAL": {func(in *Input) { in.Nodes[0].Received, in.Nodes[0].Replayed = 900, 900 }, "n2:5432"},
+		"stopped on purpose":       {func(in *Input) { in.Nodes[0].demoted = true }, "n2:5432"},
 	} {
 		in := newReturnedLeaderInput()
 		in.setChange(Failover, Fence, "")
-		in.Nodes[0].Wrote, in.Decree.Change.End = 0, 0 // no running proxy has seen it lead
-		in.Nodes[0].LogicalSlots, in.Nodes[1].Priority = []LogicalSlot{{Name: "cdc"}}, 10
+		in.Nodes[0].LogicalSlots, in.Nodes[1].Priority = []LogicalSlot{own}, 10
 		c.change(in)
 		if got := in.rankCandidates()[0].Address; got != c.target {
 			t.Errorf("%s: %s is preferred", name, got)

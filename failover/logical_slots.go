@@ -59,6 +59,27 @@ func (in *Input) listMissingSlots(leader, follower *Node) []string {
 	return MissingSlots(leader.LogicalSlots, copies)
 }
 
+// isNeededForItsSlots reports whether n is the former leader, has restarted as a follower with the most WAL, and has a
+// logical slot that a follower lacks. Without its agent it would still lead, and a rejoin would remove that slot. If it
+// lacks a follower's failover slot itself, it has been restored.
+func (in *Input) isNeededForItsSlots(n *Node) (needed bool) {
+	if !in.isBackWithFlushedWAL(n) || n.demoted || in.findFollowerAheadOf(n) != nil {
+		return false
+	}
+	isLost := func(c LogicalSlot) bool {
+		return c.Synced && !slices.ContainsFunc(n.LogicalSlots, func(s LogicalSlot) bool { return s.Name == c.Name })
+	}
+	for i := range in.Nodes {
+		if o := &in.Nodes[i]; o.Address != n.Address && in.hasUsableWAL(o) {
+			if slices.ContainsFunc(o.LogicalSlots, isLost) {
+				return false
+			}
+			needed = needed || len(MissingSlots(n.LogicalSlots, o.LogicalSlots)) > 0
+		}
+	}
+	return needed
+}
+
 // countFailoverSlots returns the number of failover slots that count in a candidate's favour. Unlike listMissingSlots,
 // it works for a coordinator that has never seen the failed leader, and for a follower that cascades in order to catch up.
 func (in *Input) countFailoverSlots(n *Node) (count int) {

@@ -145,6 +145,7 @@ type Node struct {
 	stopOrderedAt topology.Instant // when the agent was last told to stop the server, because another one leads
 	untouched     bool             // see agentproto.Request.Untouched
 	Resumed       topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not
+	lastResumed   topology.Instant // like Resumed, but it stays when the server leads again
 
 	noCheckpointOn     *uint32 // see agentproto.Request.NoCheckpointOn; nil without a recent report
 	checkpointTimeline uint32  // the timeline of the latest checkpoint or restartpoint
