@@ -323,9 +323,12 @@ func (j *job) disposeOfOldDataDir(oldDirPath, timestamp string) error {
 	if j.Keep > 0 {
 		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "directory", oldDirPath)
 	}
-	if j.isRedundant() { // a directory that is kept as a precaution must not displace one with lost transactions
+	// A directory that is kept as a precaution must not displace one with lost transactions. A requested copy
+	// may only repeat an interrupted one.
+	if j.isRedundant() || errors.Is(j.copyReason, errCopyRequested) && j.Keep > 0 {
 		return nil
 	}
+	j.keptDir = oldDirPath
 	return j.pruneOldDataDirs(max(j.Keep, 0))
 }
 

@@ -22,6 +22,9 @@ func (j *job) listSurplusDataDirs(keep int) (all []string, err error) {
 		}
 	}
 	slices.Sort(all)
+	if i := slices.Index(all, j.keptDir); i >= 0 { // it is the newest, even if the clock has been set back
+		all = append(slices.Delete(all, i, i+1), j.keptDir)
+	}
 	return slices.DeleteFunc(all[:max(len(all)-keep, 0)], func(old string) bool { return (&localServer{data: old}).isRunning() }), err
 }
 

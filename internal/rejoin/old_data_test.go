@@ -122,3 +122,29 @@ func TestServerThatNeedsNoRewindIsReportedUnchanged(t *testing.T) {
 		return nil
 	}))
 }
+
+func TestRequestedCopyRemovesNoEarlierDataDir(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	earlier := n.DataDir() + ".20200101T000000Z"
+	must(t, os.Mkdir(earlier, 0o700))
+	r := u.newRejoin(n, leader)
+	for _, keep := range []int{1, -1} {
+		r.KeepAll, r.Keep = false, keep
+		must(t, r.Clone(soon(t), CloneOptions{Replace: true}))
+		if _, err := os.Stat(earlier); (err == nil) != (keep > 0) {
+			t.Errorf("with Keep %d: %v", keep, err)
+		}
+	}
+}
+
+func TestKeptDataDirIsTheNewestWhateverItsName(t *testing.T) {
+	j := &job{localServer: &localServer{Rejoin: new(Rejoin), data: t.TempDir() + "/data"}}
+	j.keptDir = j.data + ".20200101T000000Z"
+	later := j.data + ".20990101T000000Z"
+	must(t, errors.Join(os.Mkdir(j.keptDir, 0o700), os.Mkdir(later, 0o700)))
+	if surplus := mustValue(j.listSurplusDataDirs(1)); len(surplus) != 1 || surplus[0] != later {
+		t.Errorf("the surplus is %q", surplus)
+	}
+}

@@ -214,13 +214,14 @@ type job struct {
 
 	newDirLock *dirLock // the lock on the base backup that has replaced the data directory, or nil
 
-	begun             bool // see NotBegunError
-	reserveAfterStop  bool // the leader does not retain WAL for the server yet
-	wasLeader         bool // the server has been a leader since it last followed one
-	mayHaveUniqueData bool // the data directory may hold data that no other server has
-	uncompared        bool // only the timeline histories show that the leader has the server's WAL
-	copied            bool // a base backup has replaced the data directory
-	inconsistent      bool // the data directory is partly rewritten, so the server must not start
+	begun             bool   // see NotBegunError
+	reserveAfterStop  bool   // the leader does not retain WAL for the server yet
+	wasLeader         bool   // the server has been a leader since it last followed one
+	keptDir           string // where the replaced data directory has been moved
+	mayHaveUniqueData bool   // the data directory may hold data that no other server has
+	uncompared        bool   // only the timeline histories show that the leader has the server's WAL
+	copied            bool   // a base backup has replaced the data directory
+	inconsistent      bool   // the data directory is partly rewritten, so the server must not start
 }
 
 // withJob is like runJob, and locks the data directory meanwhile.
