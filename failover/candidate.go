@@ -42,8 +42,8 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 	restartedWithin := func(i int, timeouts time.Duration) bool {
 		return n.Restarts[i] != 0 && in.Now.Since(n.Restarts[i]) < timeouts*in.Timeout
 	}
-	// Normal restarts do not justify a loss of slots. After a crash, the agent would have started the server.
-	keepsCrashing := n.lastResumed != 0 && in.Now.Since(n.lastResumed) < singleRestartTimeouts*in.Timeout
+	// Normal restarts do not justify a loss of slots. The signs of a crash are a start by the agent, and a failed promotion.
+	keepsCrashing := n.lastResumed != 0 && in.Now.Since(n.lastResumed) < singleRestartTimeouts*in.Timeout || in.Decree.Change.Covered != 0
 	switch {
 	case strings.Contains(n.Refused[StopReceiver], "SQLSTATE 53100"): // disk_full
 		return wouldCrash, "has a full disk"
