@@ -323,9 +323,11 @@ func (j *job) disposeOfOldDataDir(oldDirPath, timestamp string) error {
 	if j.Keep > 0 {
 		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "directory", oldDirPath)
 	}
-	// A directory that is kept as a precaution must not displace one with lost transactions. A requested copy
-	// may only repeat an interrupted one.
-	if j.isRedundant() || errors.Is(j.copyReason, errCopyRequested) && j.Keep > 0 {
+	// A directory that is kept as a precaution must not displace one with lost transactions. It may be the result
+	// of an interrupted command if a copy is requested again, or if it has not been started since a copy or a rewind.
+	_, err := os.Stat(old.path("backup_label"))
+	mayBeEarlierResult := errors.Is(j.copyReason, errCopyRequested) || err == nil
+	if j.isRedundant() || mayBeEarlierResult && j.Keep > 0 {
 		return nil
 	}
 	j.keptDir = oldDirPath

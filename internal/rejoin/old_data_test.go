@@ -3,6 +3,7 @@ package rejoin
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -146,5 +147,20 @@ func TestKeptDataDirIsTheNewestWhateverItsName(t *testing.T) {
 	must(t, errors.Join(os.Mkdir(j.keptDir, 0o700), os.Mkdir(later, 0o700)))
 	if surplus := mustValue(j.listSurplusDataDirs(1)); len(surplus) != 1 || surplus[0] != later {
 		t.Errorf("the surplus is %q", surplus)
+	}
+}
+
+func TestCopyThatNeverStartedDisplacesNoDataDir(t *testing.T) {
+	for _, started := range []bool{false, true} {
+		j := &job{localServer: &localServer{Rejoin: &Rejoin{Keep: 1, Log: slog.New(slog.DiscardHandler)}, data: t.TempDir() + "/data"}, mayHaveUniqueData: true}
+		earlier, replaced := j.data+".20200101T000000Z", j.data+".20200102T000000Z"
+		must(t, errors.Join(os.Mkdir(j.data, 0o700), os.Mkdir(earlier, 0o700), os.Mkdir(replaced, 0o700)))
+		if !started {
+			must(t, os.WriteFile(replaced+"/backup_label", nil, 0o600))
+		}
+		must(t, j.disposeOfOldDataDir(replaced, "20200102T000000"))
+		if _, err := os.Stat(earlier); (err != nil) != started {
+			t.Errorf("started = %t: %v", started, err)
+		}
 	}
 }
