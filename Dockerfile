@@ -6,7 +6,7 @@
 #
 # There is no HEALTHCHECK, because the HTTP port depends on the configuration. Probe GET /healthz
 # and /readyz from outside, by default on port 9432.
-FROM golang:1.26-bookworm AS build
+FROM golang:1.27-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

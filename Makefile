@@ -236,7 +236,7 @@ $(TOOLS)/apicheck: tools/go.mod tools/go.sum $(wildcard tools/apicheck/*.go)
 
 # nfpm is not in tools/go.mod, because it adds 70 modules and only make packages needs it.
 $(TOOLS)/nfpm:
-	GOBIN=$(TOOLS) go install github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
+	GOBIN=$(TOOLS) go install github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2
 
 help:
 	@sed -n '/^$$/q; s/^# \{0,1\}//p' Makefile

@@ -1,6 +1,6 @@
 module github.com/lsnproxy/lsnproxy/route/oracle
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/lsnproxy/lsnproxy v0.0.0-00010101000000-000000000000

@@ -14,7 +14,7 @@ func writeModule(t *testing.T, public, internal string) *apidiff.Module {
 	t.Helper()
 	directory := t.TempDir()
 	for name, text := range map[string]string{
-		"go.mod":          "module example.test/m\ngo 1.26\n",
+		"go.mod":          "module example.test/m\ngo 1.27\n",
 		"p/p.go":          "package p\nimport \"example.test/m/internal/q\"\nvar _ = q.Used\n" + public,
 		"internal/q/q.go": "package q\nconst Used = 0\n" + internal,
 	} {
