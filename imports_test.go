@@ -152,7 +152,7 @@ func isImportAllowed(from, path string, test bool) bool {
 // dependsOn reports whether importRules lets from import to, directly or indirectly. It assumes
 // that the rules have no cycle, as Go requires of imports.
 func dependsOn(from, to string) bool {
-	for _, next := range strings.Fields(importRules[from].packages) {
+	for next := range strings.FieldsSeq(importRules[from].packages) {
 		if next == to || dependsOn(next, to) {
 			return true
 		}

@@ -76,8 +76,8 @@ func assignNumbers(v reflect.Value, next *int) {
 	case reflect.Pointer:
 		assignNumbers(v.Elem(), next)
 	case reflect.Struct:
-		for i := range v.NumField() {
-			assignNumbers(v.Field(i), next)
+		for _, field := range v.Fields() {
+			assignNumbers(field, next)
 		}
 	case reflect.Slice:
 		for i := range v.Len() {

@@ -64,8 +64,7 @@ func Refused(err error) bool {
 // ErrorOf converts an error from Dial to the error that is sent to the client. An error from the
 // server keeps its SQLSTATE and text.
 func ErrorOf(err error) *wire.Error {
-	var pg *pgconn.PgError
-	if errors.As(err, &pg) {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return &wire.Error{Severity: "FATAL", Code: pg.Code, Message: pg.Message, Detail: pg.Detail, Hint: pg.Hint}
 	}
 	if Keyless(err) {

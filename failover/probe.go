@@ -264,8 +264,7 @@ func isDiskFull(err error) bool {
 }
 
 func firstLine(err error) string {
-	var wrapper *pgconn.ConnectError
-	if errors.As(err, &wrapper) {
+	if wrapper, ok := errors.AsType[*pgconn.ConnectError](err); ok {
 		err = wrapper.Unwrap()
 	}
 	line, _, _ := strings.Cut(err.Error(), "\n")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"strconv"
 	"strings"
@@ -241,9 +242,7 @@ func (g *Group) checkInvariants() error {
 	// No starvation: a waiter may lack a pending connection only if no slot or idle connection is
 	// available.
 	left := make(map[string]int)
-	for f, n := range g.mu.pending {
-		left[f] = n
-	}
+	maps.Copy(left, g.mu.pending)
 	before := time.Time{}
 	for w := g.mu.queue.first; w != nil; w = w.next {
 		require(w.conn == nil && w.err == nil, "a queued waiter already has a result")

@@ -145,7 +145,7 @@ func (r *codeAnalyzer) readTokens() {
 // statement or in another language. It stops when the budget is exceeded.
 func tokenize(src []byte, conforming bool, work *budget) (tokens []lex.Token, valid bool) {
 	from := 0
-	for restarts := 0; restarts < maxRestarts; restarts++ {
+	for restarts := range maxRestarts {
 		l := lex.Lexer{Src: src[from:], Conforming: conforming}
 		t := l.Next()
 		for ; t.Kind != lex.TEnd && t.Kind != lex.TBad; t = l.Next() {

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"maps"
 	"strings"
 	"sync/atomic"
 )
@@ -66,9 +67,7 @@ type columnFunction struct {
 var fallbackCatalog = func() *Catalog {
 	c := newCatalog()
 	for _, list := range []map[string]effect{commonFunctions, grammarFunctions, harmlessVolatile, specialFunctions} {
-		for name, e := range list {
-			c.functions[name] = e
-		}
+		maps.Copy(c.functions, list)
 	}
 	for name := range strings.FieldsSeq(builtinOperators) {
 		c.operators[name] = noEffect

@@ -3,6 +3,7 @@ package session_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -37,9 +38,9 @@ func TestProcessID(t *testing.T) {
 		}
 	}
 	seen := make(map[uint32]bool)
-	for i := len(all) - 1; i >= 0; i-- {
-		told := all[i].PgConn().PID()
-		if got := backendPID(t, all[i]); got != told || seen[got] {
+	for i, a := range slices.Backward(all) {
+		told := a.PgConn().PID()
+		if got := backendPID(t, a); got != told || seen[got] {
 			t.Errorf("session %d was told %d, and is %d", i, told, got)
 		}
 		seen[told] = true

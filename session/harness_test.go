@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -329,9 +330,7 @@ func dialRawWithResponse(t testing.TB, addr string, params map[string]string) (*
 	conn := dialTCP(t, addr)
 	r := &rawClient{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
 	all := map[string]string{"user": "postgres", "database": "postgres"}
-	for k, v := range params {
-		all[k] = v
-	}
+	maps.Copy(all, params)
 	r.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: all})
 	r.flush()
 	return r, r.untilReady()

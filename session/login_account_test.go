@@ -22,9 +22,7 @@ func loginResult(t *testing.T, addr string, params map[string]string) []string {
 	conn := dialTCP(t, addr)
 	r := &rawClient{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
 	all := map[string]string{"user": "guest", "database": "postgres"}
-	for name, value := range params {
-		all[name] = value
-	}
+	maps.Copy(all, params)
 	r.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: all})
 	r.flush()
 	told := make(map[string]string)

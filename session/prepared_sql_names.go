@@ -364,7 +364,7 @@ func (s *session) useSharedStatementNames() error {
 	}
 	clientNames := s.serverConn.Statements.Own
 	s.serverConn.Statements.Clear()
-	for _, name := range strings.Fields(remaining) {
+	for name := range strings.FieldsSeq(remaining) {
 		b, _ := hex.DecodeString(name)
 		delete(clientNames, string(b))
 	}

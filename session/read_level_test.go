@@ -18,7 +18,7 @@ import (
 func (p *proxy) connectWithVars(t *testing.T, variables string) *pgx.Conn {
 	t.Helper()
 	options := ""
-	for _, v := range strings.Fields(variables) {
+	for v := range strings.FieldsSeq(variables) {
 		options += " -c lsnproxy." + v
 	}
 	return p.connect(t, "default_query_exec_mode=simple_protocol&options="+escapeURLParam(options))

@@ -2,6 +2,7 @@ package session_test
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	groups "sync" // this package declares a variable named sync
@@ -32,9 +33,7 @@ func dialSyncCommitClient(t *testing.T, p *proxy, leader *pgcluster.Node, name s
 	c := &syncCommitClient{t: t, p: p, name: name, leader: connectDirect(t, leader)}
 	c.rawClient = &rawClient{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
 	all := map[string]string{"user": "postgres", "database": "postgres", "application_name": name, "synchronous_commit": "on"}
-	for k, v := range params {
-		all[k] = v
-	}
+	maps.Copy(all, params)
 	c.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: all})
 	c.flush()
 	for {

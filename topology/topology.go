@@ -271,8 +271,8 @@ func (v *View) Kept(p lsn.Position) lsn.Position {
 	if p.IsZero() || p.Timeline >= h.Timeline || h.Contains(p) {
 		return p
 	}
-	for i := len(h.Ancestors) - 1; i >= 0; i-- {
-		if a := h.Ancestors[i]; a.Timeline <= p.Timeline {
+	for _, a := range slices.Backward(h.Ancestors) {
+		if a.Timeline <= p.Timeline {
 			return lsn.Position{Timeline: a.Timeline, LSN: min(a.End, p.LSN)}
 		}
 	}

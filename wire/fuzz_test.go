@@ -153,7 +153,7 @@ func FuzzField(f *testing.F) {
 // hasRepeatedField reports whether an ErrorResponse body contains the same field type twice.
 func hasRepeatedField(body []byte) bool {
 	var seen [256]bool
-	for _, field := range bytes.Split(body, []byte{0}) {
+	for field := range bytes.SplitSeq(body, []byte{0}) {
 		if len(field) == 0 {
 			return false
 		}

@@ -164,8 +164,7 @@ func (s Source) isFromEnvironment(key string) bool {
 var keyTypes = collectKeyTypes(map[string]reflect.Type{}, "", reflect.TypeFor[Config]())
 
 func collectKeyTypes(all map[string]reflect.Type, prefix string, t reflect.Type) map[string]reflect.Type {
-	for i := range t.NumField() {
-		f := t.Field(i)
+	for f := range t.Fields() {
 		path := prefix + f.Tag.Get("mapstructure")
 		all[path] = f.Type
 		switch {

@@ -48,8 +48,7 @@ func (p *Proxy) newConsole() *session.Console {
 			for i, a := range results {
 				tables[i] = session.Table(a)
 			}
-			var refused *admin.Refusal
-			if errors.As(err, &refused) {
+			if refused, ok := errors.AsType[*admin.Refusal](err); ok {
 				err = &wire.Error{Code: refused.SQLSTATE, Message: refused.Message, Hint: refused.Hint}
 			}
 			return tables, err

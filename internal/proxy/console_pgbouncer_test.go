@@ -126,7 +126,7 @@ func TestPgBouncerTables(t *testing.T) {
 	}
 
 	theirs := proxytest.DialConsole(t, startPgBouncer(t, cluster.Leader().Addr()), "postgres")
-	for _, table := range strings.Fields("STATS STATS_TOTALS STATS_AVERAGES TOTALS POOLS DATABASES USERS LISTS CLIENTS SERVERS SOCKETS" +
+	for table := range strings.FieldsSeq("STATS STATS_TOTALS STATS_AVERAGES TOTALS POOLS DATABASES USERS LISTS CLIENTS SERVERS SOCKETS" +
 		" ACTIVE_SOCKETS FDS CONFIG MEM VERSION DNS_HOSTS DNS_ZONES") {
 		want, got := queryConsole(t, theirs, "SHOW "+table), queryConsole(t, ours, "SHOW "+table)
 		for column, oid := range want.types {

@@ -100,8 +100,7 @@ func (p *Proxy) setConfigKey(key, value string) error {
 		s.Overrides = append(slices.Clone(s.Overrides), key+"="+value)
 		return s, nil
 	})
-	var problems *config.Problems
-	if errors.As(err, &problems) {
+	if problems, ok := errors.AsType[*config.Problems](err); ok {
 		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: problems.List[0].Error()}
 	}
 	if err == nil {

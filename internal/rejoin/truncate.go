@@ -28,8 +28,8 @@ func (j *job) removeDivergedWAL(d divergence) error {
 		return err
 	}
 	branchSegment := uint64(d.branch) / j.segmentSize
-	for i := len(files) - 1; i >= 0; i-- { // newest first, so that an interruption leaves no gap
-		name := files[i].Name()
+	for _, file := range slices.Backward(files) { // newest first, so that an interruption leaves no gap
+		name := file.Name()
 		path := j.path("pg_wal/" + name)
 		n, isSegment := parseSegmentName(name, j.segmentSize)
 		switch {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"strconv"
 	"strings"
@@ -132,9 +133,7 @@ func (e *connector) logIn(c *Conn) error {
 	if e.Database != "" {
 		startup.Parameters["database"] = e.Database
 	}
-	for name, value := range e.Parameters {
-		startup.Parameters[name] = value
-	}
+	maps.Copy(startup.Parameters, e.Parameters)
 	c.Frontend.Send(startup)
 	err := c.Frontend.Flush()
 	if err == nil {

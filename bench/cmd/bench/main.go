@@ -72,7 +72,7 @@ func run(args []string) error {
 	}
 	o.Workloads = strings.Split(*workloads, ",")
 	o.Modes = strings.Split(*modes, ",")
-	for _, text := range strings.Split(*clients, ",") {
+	for text := range strings.SplitSeq(*clients, ",") {
 		n, err := strconv.Atoi(text)
 		if err != nil || n < 1 {
 			return fmt.Errorf("-clients: %q is not a number of connections", text)

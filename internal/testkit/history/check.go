@@ -2,6 +2,7 @@ package history
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -216,8 +217,8 @@ func (c *sessionChecker) checkRead(e Event) {
 // be a violation: the lowest version that is not below the given bound, or else the highest. The
 // result found is false if no write matches.
 func (r *rowState) resolveVersion(e Event, bound int64) (version int64, found bool) {
-	for i := len(r.writes) - 1; i >= 0; i-- {
-		w := r.writes[i]
+	for _, w := range slices.Backward(r.writes) {
+
 		if found && w.Version < bound {
 			return version, true
 		}
