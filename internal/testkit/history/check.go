@@ -218,7 +218,6 @@ func (c *sessionChecker) checkRead(e Event) {
 // result found is false if no write matches.
 func (r *rowState) resolveVersion(e Event, bound int64) (version int64, found bool) {
 	for _, w := range slices.Backward(r.writes) {
-
 		if found && w.Version < bound {
 			return version, true
 		}
