@@ -89,12 +89,14 @@ func TestReturnedLeaderIsPreferredForItsSlots(t *testing.T) {
 			in.Nodes[0].Wrote, in.Decree.Change.End = 0, 0
 			in.Nodes[0].Agent, in.Nodes[1].Agent, in.Nodes[2].Agent = false, false, false
 		}, "n1:5432"},
-		"two restarts":             {restartedTwice, "n1:5432"},
-		"repeated crashes":         {func(in *Input) { restartedTwice(in); in.Nodes[0].lastResumed = in.Now }, "n2:5432"},
-		"a crash in its promotion": {func(in *Input) { restartedTwice(in); in.Decree.Change.Covered = 1000 }, "n2:5432"},
-		"no slots":                 {func(in *Input) { in.Nodes[0].LogicalSlots = nil }, "n2:5432"},
-		"the follower has a copy":  {func(in *Input) { in.Nodes[1].LogicalSlots = []LogicalSlot{copied} }, "n2:5432"},
-		"a base backup":            {func(in *Input) { in.Nodes[0].LogicalSlots, in.Nodes[1].LogicalSlots = nil, []LogicalSlot{copied} }, "n2:5432"},
+		"two restarts":                  {restartedTwice, "n1:5432"},
+		"repeated crashes":              {func(in *Input) { restartedTwice(in); in.Nodes[0].lastResumed = in.Now }, "n2:5432"},
+		"a crash in its promotion":      {func(in *Input) { restartedTwice(in); in.Decree.Change.Covered = 1000 }, "n2:5432"},
+		"a partial record":              {func(in *Input) { in.Nodes[1].Received, in.MaxLost = 8192, 1<<20 }, "n1:5432"},
+		"other WAL of a similar length": {func(in *Input) { in.Nodes[1].Received, in.Nodes[1].Replayed, in.MaxLost = 8192, 900, 1<<20 }, "n2:5432"},
+		"no slots":                      {func(in *Input) { in.Nodes[0].LogicalSlots = nil }, "n2:5432"},
+		"the follower has a copy":       {func(in *Input) { in.Nodes[1].LogicalSlots = []LogicalSlot{copied} }, "n2:5432"},
+		"a base backup":                 {func(in *Input) { in.Nodes[0].LogicalSlots, in.Nodes[1].LogicalSlots = nil, []LogicalSlot{copied} }, "n2:5432"},
 		"a snapshot without a later slot": {func(in *Input) {
 			in.Nodes[0].LogicalSlots, in.Nodes[1].LogicalSlots = []LogicalSlot{{Name: "earlier"}}, []LogicalSlot{copied}
 		}, "n2:5432"},

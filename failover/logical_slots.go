@@ -59,11 +59,16 @@ func (in *Input) listMissingSlots(leader, follower *Node) []string {
 	return MissingSlots(leader.LogicalSlots, copies)
 }
 
-// isNeededForItsSlots reports whether n is the former leader, has restarted as a follower with the most WAL, and has a
+// isNeededForItsSlots reports whether n is the former leader, has restarted as a follower with every WAL record, and has a
 // logical slot that a follower lacks. Without its agent it would still lead, and a rejoin would remove that slot. If it
 // lacks a follower's failover slot itself, it has been restored.
 func (in *Input) isNeededForItsSlots(n *Node) (needed bool) {
-	if !in.isBackWithFlushedWAL(n) || n.demoted || in.findFollowerAheadOf(n) != nil {
+	if !in.isBackWithFlushedWAL(n) || n.demoted {
+		return false
+	}
+	// A crash can leave a partial record on the followers. But a restored copy may have other WAL of a similar length.
+	endsAtSameRecord := func(o Node) bool { return o.Address != n.Address && in.hasUsableWAL(&o) && o.Replayed == n.Replayed }
+	if in.findFollowerAheadOf(n) != nil && !slices.ContainsFunc(in.Nodes, endsAtSameRecord) {
 		return false
 	}
 	isLost := func(c LogicalSlot) bool {
