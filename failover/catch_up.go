@@ -43,7 +43,7 @@ func (in *Input) planCatchUpAndChoice(candidates []*Node, source *Node, lostByte
 		if in.hasFailedToCatchUp(n, source) {
 			continue
 		}
-		if n.Received < source.Received {
+		if in.needsCatchUp(n, source) {
 			return in.planCatchUp(n, source)
 		}
 		for i := range in.Nodes {
@@ -83,6 +83,13 @@ func (in *Input) explainNoCatchUp(n *Node) string {
 	return n.Refused[CatchUp]
 }
 
+// needsCatchUp reports whether n lacks WAL of the source that a promotion would keep. A returned leader may lack only
+// the record that its crash left incomplete. It may also be unable to stream, if it has never had a primary_conninfo.
+func (in *Input) needsCatchUp(n, source *Node) bool {
+	replayHasEnded := !source.isReplayHeld() && !source.Restoring && in.hasReplayStopped(source)
+	return n.Received < source.Received && !(in.isBackWithFlushedWAL(n) && n.Replayed == source.Replayed && replayHasEnded)
+}
+
 // hasFailedToCatchUp reports whether n lacks some of the source's WAL, and may not stream it, is not streaming
 // after Timeout, or has not finished after Drain.
 func (in *Input) hasFailedToCatchUp(n, source *Node) bool {
@@ -91,7 +98,7 @@ func (in *Input) hasFailedToCatchUp(n, source *Node) bool {
 	elapsed := (time.Duration(in.Wall-began) * time.Millisecond).Abs()
 	streaming := n.Streaming && n.CatchUpFrom == source.Address
 	overdue := ok && (elapsed >= in.Drain || elapsed >= in.Timeout && !streaming)
-	return n.Received < source.Received && (overdue || in.explainNoCatchUp(n) != "")
+	return in.needsCatchUp(n, source) && (overdue || in.explainNoCatchUp(n) != "")
 }
 
 // planCatchUp returns the next Step that makes n stream from the source.

@@ -113,6 +113,28 @@ func TestReturnedLeaderIsPreferredForItsSlots(t *testing.T) {
 	}
 }
 
+func TestReturnedLeaderNeedsNoCatchUpForAPartialRecord(t *testing.T) {
+	for name, change := range map[string]func(in *Input, source *Node){
+		"a partial record":    func(*Input, *Node) {},
+		"a complete record":   func(_ *Input, n *Node) { n.Received = 8200 },
+		"replay is paused":    func(_ *Input, n *Node) { n.Held = true },
+		"replay is delayed":   func(_ *Input, n *Node) { n.Delayed = true },
+		"replay has to wait":  func(_ *Input, n *Node) { n.Conflicted = true },
+		"replay goes on":      func(in *Input, n *Node) { n.Calm = in.Now },
+		"replay is elsewhere": func(_ *Input, n *Node) { n.Replayed = 900 },
+		"a commit is missing": func(in *Input, _ *Node) { in.Acked = []lsn.Position{{Timeline: in.Decree.Timeline, LSN: 2000}} },
+	} {
+		in := newReturnedLeaderInput()
+		in.setChange(Failover, Fence, "")
+		source := &in.Nodes[1]
+		source.Received, source.Priority, in.MaxLost = 8192, NeverPromote, 1<<20
+		change(in, source)
+		if s := in.selectPromotionTarget(); (s.Phase == CatchingUp) == (name == "a partial record") || s.Blocked {
+			t.Errorf("%s: %+v", name, s)
+		}
+	}
+}
+
 func TestUnflushedWALDoesNotBlockASecondChoice(t *testing.T) {
 	for _, returned := range []bool{true, false} {
 		in := newReturnedLeaderInput()
