@@ -130,7 +130,7 @@ func addRejoinFlags(cmd *cobra.Command, r *failover.Rejoin, options *string, noS
 	f.StringVar(&r.Slot, "slot", "", "create and use the replication slot `NAME` (default: keep primary_slot_name)")
 	f.StringVar(options, "options", "", "start the server with these `OPTIONS` on its command line, as pg_ctl -o does (default: the options of its last start)")
 	f.StringArrayVar(&r.TablespaceMapping, "tablespace-mapping", nil, "relocate a tablespace that this server does not have yet from the leader's directory to another, `OLD=NEW`; may be repeated")
-	f.IntVar(&r.Keep, "keep", 1, "keep this `NUMBER` of old data directories that base backups have replaced; more are kept, while space lasts, if one may be needed")
+	f.IntVar(&r.Keep, "keep", 1, "keep this `NUMBER` of old data directories that base backups have replaced, or more while space lasts; 0 or less keeps none")
 	f.DurationVar(&r.Timeout, "timeout", 0, "give up when the server makes no progress for this `TIME` (default 1m)")
 	f.BoolVar(noStart, "no-start", false, "do not start the server")
 	_ = cmd.MarkFlagRequired("data") // fails only for an unknown flag
