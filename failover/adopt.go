@@ -145,7 +145,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	working := in.explainUnfailedLeader()
 	n := in.nodeAt(node.Address)
 	if n == nil || !n.isReachable() || !in.inCluster(n) || n.Follower {
-		return Step{}, "", fmt.Errorf("cannot adopt %s: it is not a running primary of this cluster, or it is declared dead", address)
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it is not a running primary of this cluster, or it is declared dead; if you have just promoted it, try again", address)
 	}
 	effect := n.Address + " becomes the leader."
 	if d := &in.Decree; d.Leader == "" && d.Change == nil && in.findRivalOfStoredLeader() == n {
