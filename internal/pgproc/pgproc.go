@@ -34,7 +34,7 @@ func ReadTitle(pid int) string {
 }
 
 // A client's title begins with its role, which can have any name. It also has "host(port)" or "[local]".
-var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter|archiver)(?:[ \x00][^(\[:]*)?$`)
+var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter|walreceiver|archiver)(?:[ \x00][^(\[:]*)?$`)
 
 // ParseAuxiliaryTitle returns the kind of auxiliary process that has the title, or "".
 func ParseAuxiliaryTitle(title string) (kind string) {

@@ -8,6 +8,7 @@ func TestParseAuxiliaryTitle(t *testing.T) {
 		"postgres: startup: walwriter \x00": "walwriter", "postgres: a: b: background writer": "background writer",
 		"postgres: db1: startup shop 10.0.0.1(5000) idle": "", "postgres: startup shop [local] idle": "", "postgres: startup shop ::1(5000) idle": "",
 		"postgres: startup: checkpointer ": "", "postgres: autovacuum worker startup": "",
+		"postgres: db2: walreceiver streaming 0/5FF6000": "walreceiver", "postgres: walreceiver shop [local] idle": "",
 	} {
 		if got := ParseAuxiliaryTitle(title); got != want {
 			t.Errorf("%q: %q, want %q", title, got, want)

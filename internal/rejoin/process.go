@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -105,16 +106,30 @@ func (h *localServer) signalAndWait(ctx context.Context, signal syscall.Signal) 
 	if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("could not stop the server: %w", err)
 	}
-	lookedAt := time.Now()
+	signaledAt := time.Now()
+	lookedAt := signaledAt
 	waitWhileArchiving(ctx, h.path("pg_wal"), func() bool {
 		if signal != syscall.SIGINT || time.Since(lookedAt) < 500*time.Millisecond {
 			return !isServerProcess(pid, h.data)
 		}
 		lookedAt = time.Now()
+		if time.Since(signaledAt) > receiverExitLimit && hasWALReceiver(pid) {
+			return true
+		}
 		// A standby that does not respond would keep it running for wal_sender_timeout.
 		return h.hasShutdownCheckpoint(ctx) && (archiverStopped || !h.HasUnarchivedWAL())
 	})
 	return nil
+}
+
+// receiverExitLimit is how long a WAL receiver may hold up a fast shutdown. On PostgreSQL 15, one that waits for its
+// upstream server to catch up ignores the request, and synchronous commits may be waiting for this rejoin.
+const receiverExitLimit = 2 * time.Second
+
+func hasWALReceiver(postmaster int) bool {
+	return slices.ContainsFunc(pgproc.ListChildren(postmaster), func(pid int) bool {
+		return pgproc.ParseAuxiliaryTitle(pgproc.ReadTitle(pid)) == "walreceiver"
+	})
 }
 
 func (h *localServer) hasShutdownCheckpoint(ctx context.Context) bool {
