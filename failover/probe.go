@@ -428,7 +428,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		n.Sender = net.JoinHostPort(n.Sender, strconv.Itoa(senderPort))
 	}
 	c, err := pgops.ParseConninfo(info)
-	if err != nil {
+	if err != nil && n.Follower { // a leader does not use the setting
 		return fmt.Errorf("%s: %w", p.address, err)
 	}
 	n.Upstream, n.CatchUpFrom = c.Address(), c.CatchUpSource()

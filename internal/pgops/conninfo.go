@@ -3,7 +3,6 @@ package pgops
 import (
 	"errors"
 	"net"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -92,29 +91,6 @@ func parseValue(text string) (value, rest string, err error) {
 		return "", "", errors.New("primary_conninfo: a quote without its end")
 	}
 	return b.String(), "", nil
-}
-
-func parseURI(text string) (Conninfo, error) {
-	u, err := url.Parse(text)
-	if err != nil {
-		return nil, errors.New("primary_conninfo: not a valid URI") // err would reveal the password
-	}
-	var c Conninfo
-	add := func(name, value string) {
-		if value != "" {
-			c = append(c, Keyword{name, value})
-		}
-	}
-	add("host", u.Hostname())
-	add("port", u.Port())
-	add("user", u.User.Username())
-	password, _ := u.User.Password()
-	add("password", password)
-	add("dbname", strings.TrimPrefix(u.Path, "/"))
-	for name, values := range u.Query() {
-		add(name, values[len(values)-1])
-	}
-	return c, nil
 }
 
 // Get returns the last value of the named keyword, or "" if there is none.
