@@ -389,7 +389,7 @@ func (s *site) crashBackend() (samePostmaster bool) {
 	must(t, err)
 	defer session.Close(context.Background())
 	postmaster := readServerState(data).pid
-	writer := findAuxiliaryProcess(postmaster, "background writer")
+	writer := pgproc.FindAuxiliary(postmaster, "background writer")
 	must(t, syscall.Kill(int(session.PgConn().PID()), syscall.SIGKILL))
 	eventually(t, "the crash ends the other processes", func() bool { return !identifyDirectory(data).isServerProcess(writer) })
 	s.checkTimeline(0, 1)

@@ -66,15 +66,15 @@ func (r *repairer) restartAsLeader(ctx context.Context) error {
 func (r *repairer) recoverInPlace(ctx context.Context) (leads bool, err error) {
 	server := readServerState(r.Data)
 	postmaster := server.pid
-	first, crashed := findAuxiliaryProcess(postmaster, "startup"), false // only this one can have seen the guard
+	first, crashed := pgproc.FindAuxiliary(postmaster, "startup"), false // only this one can have seen the guard
 	for active := time.Now(); first != 0 && ctx.Err() == nil && server.dir.isServerProcess(postmaster); sleep(ctx, 20*time.Millisecond, nil) {
-		if findAuxiliaryProcess(postmaster, "walwriter") != 0 {
+		if pgproc.FindAuxiliary(postmaster, "walwriter") != 0 {
 			return true, nil
 		}
 		if now, _ := r.snapshot(); !now.hasLease(time.Now()) { // until redo begins, the fence takes the server for a follower
 			return false, errors.New("its lease has ended")
 		}
-		startup, writer := findAuxiliaryProcess(postmaster, "startup"), findAuxiliaryProcess(postmaster, "background writer")
+		startup, writer := pgproc.FindAuxiliary(postmaster, "startup"), pgproc.FindAuxiliary(postmaster, "background writer")
 		// This state shows that the guard was seen, and that redo has begun. Before that, the postmaster
 		// would ignore the crash, and keep the dead process's entries in shared memory.
 		if !crashed && startup == first && writer != 0 && readControlFile(r.Data).state == controlInArchiveRecovery {

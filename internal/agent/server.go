@@ -145,22 +145,8 @@ func isLockFileFromThisBoot(data string) bool {
 // awaitsWALWriter reports whether the postmaster has begun recovery, and has not seen it succeed. After a
 // backend's crash, its files show a leader until recovery has read some WAL, which restore_command may prevent.
 func awaitsWALWriter(postmaster int) bool {
-	has := func(kind string) bool { return findAuxiliaryProcess(postmaster, kind) != 0 }
+	has := func(kind string) bool { return pgproc.FindAuxiliary(postmaster, kind) != 0 }
 	return !has("walwriter") && (has("startup") || has("background writer"))
-}
-
-// findAuxiliaryProcess returns the ID of the postmaster's process of the given kind, or 0. The search
-// ends at the WAL writer, which starts last, so that it skips most clients.
-func findAuxiliaryProcess(postmaster int, kind string) int {
-	for _, child := range pgproc.ListChildren(postmaster) {
-		switch pgproc.ParseAuxiliaryTitle(pgproc.ReadTitle(child)) {
-		case kind:
-			return child
-		case "walwriter":
-			return 0
-		}
-	}
-	return 0
 }
 
 // hasOrphanedBackends reports whether processes remain of the dead postmaster that wrote lock. It

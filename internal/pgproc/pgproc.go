@@ -44,13 +44,26 @@ func ParseAuxiliaryTitle(title string) (kind string) {
 	return ""
 }
 
-// StopArchiver is for a server that is about to be stopped. Its archiver, even a suspended one, finishes
-// its current file and begins no other. The result is that process, or 0 if there is none.
-func StopArchiver(postmaster int) int {
-	for _, pid := range ListChildren(postmaster) {
-		if ParseAuxiliaryTitle(ReadTitle(pid)) == "archiver" && syscall.Kill(pid, syscall.SIGTERM) == nil && syscall.Kill(pid, syscall.SIGCONT) == nil {
-			return pid
+// FindAuxiliary returns the ID of the postmaster's auxiliary process of the given kind, or 0. Only the
+// archiver starts after the WAL writer, so the search for another kind ends there, and skips most clients.
+func FindAuxiliary(postmaster int, kind string) int {
+	for _, child := range ListChildren(postmaster) {
+		switch found := ParseAuxiliaryTitle(ReadTitle(child)); {
+		case found == kind:
+			return child
+		case found == "walwriter" && kind != "archiver":
+			return 0
 		}
 	}
 	return 0
+}
+
+// StopArchiver is for a server that is about to be stopped. Its archiver, even a suspended one, finishes
+// its current file and begins no other. The result is that process, or 0 if there is none.
+func StopArchiver(postmaster int) int {
+	pid := FindAuxiliary(postmaster, "archiver")
+	if pid == 0 || syscall.Kill(pid, syscall.SIGTERM) != nil || syscall.Kill(pid, syscall.SIGCONT) != nil {
+		return 0
+	}
+	return pid
 }

@@ -1,6 +1,12 @@
 package pgproc
 
-import "testing"
+import (
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
 
 func TestParseAuxiliaryTitle(t *testing.T) {
 	for title, want := range map[string]string{
@@ -12,6 +18,34 @@ func TestParseAuxiliaryTitle(t *testing.T) {
 	} {
 		if got := ParseAuxiliaryTitle(title); got != want {
 			t.Errorf("%q: %q, want %q", title, got, want)
+		}
+	}
+}
+
+func TestFindAuxiliary(t *testing.T) {
+	// The cluster_name is also a kind of process. Each child ends with its standard input.
+	postmaster := exec.Command("bash", "-c", `for kind in checkpointer 'background writer' walwriter archiver; do
+		(exec -a "postgres: startup: $kind" cat) <&0 & done; wait`)
+	input, err := postmaster.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := postmaster.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer postmaster.Wait()
+	defer input.Close()
+
+	var children []int
+	lacksTitle := func(pid int) bool { return !strings.HasPrefix(ReadTitle(pid), "postgres: ") }
+	for deadline := time.Now().Add(time.Minute); len(children) < 4 || slices.ContainsFunc(children, lacksTitle); time.Sleep(time.Millisecond) {
+		if children = ListChildren(postmaster.Process.Pid); time.Now().After(deadline) {
+			t.Fatalf("the children did not start: %v", children)
+		}
+	}
+	for kind, want := range map[string]int{"startup": 0, "background writer": children[1], "walwriter": children[2], "archiver": children[3]} {
+		if got := FindAuxiliary(postmaster.Process.Pid, kind); got != want {
+			t.Errorf("%s: process %d, want %d of %v", kind, got, want, children)
 		}
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -113,7 +112,7 @@ func (h *localServer) signalAndWait(ctx context.Context, signal syscall.Signal) 
 			return !isServerProcess(pid, h.data)
 		}
 		lookedAt = time.Now()
-		if time.Since(signaledAt) > receiverExitLimit && hasWALReceiver(pid) {
+		if time.Since(signaledAt) > receiverExitLimit && pgproc.FindAuxiliary(pid, "walreceiver") != 0 {
 			return true
 		}
 		// A standby that does not respond would keep it running for wal_sender_timeout.
@@ -125,12 +124,6 @@ func (h *localServer) signalAndWait(ctx context.Context, signal syscall.Signal) 
 // receiverExitLimit is how long a WAL receiver may hold up a fast shutdown. On PostgreSQL 15, one that waits for its
 // upstream server to catch up ignores the request, and synchronous commits may be waiting for this rejoin.
 const receiverExitLimit = 2 * time.Second
-
-func hasWALReceiver(postmaster int) bool {
-	return slices.ContainsFunc(pgproc.ListChildren(postmaster), func(pid int) bool {
-		return pgproc.ParseAuxiliaryTitle(pgproc.ReadTitle(pid)) == "walreceiver"
-	})
-}
 
 func (h *localServer) hasShutdownCheckpoint(ctx context.Context) bool {
 	control, err := h.readControlData(ctx)

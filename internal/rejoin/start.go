@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -177,16 +178,7 @@ func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (boo
 // processTitle returns the title of the postmaster's child process of the given kind, such as
 // "startup", or "" if there is none.
 func (h *localServer) processTitle(kind string) string {
-	lock, _ := os.ReadFile(h.path("postmaster.pid")) // the file may not exist yet
-	pid, _, _ := strings.Cut(string(lock), "\n")
-	children, _ := os.ReadFile(filepath.Join("/proc", pid, "task", pid, "children"))
-	for child := range strings.FieldsSeq(string(children)) {
-		title, _ := os.ReadFile(filepath.Join("/proc", child, "cmdline"))
-		if strings.Contains(string(title), kind) {
-			return string(title)
-		}
-	}
-	return ""
+	return pgproc.ReadTitle(pgproc.FindAuxiliary(h.postmasterPID(), kind))
 }
 
 // logFile returns the log file to start the server with: Debian's for a Debian cluster, otherwise
