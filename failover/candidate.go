@@ -49,7 +49,7 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 		return wouldCrash, "has a full disk"
 	case in.explainLimitPause(n) != "":
 		return wouldCrash, in.explainLimitPause(n)
-	case n.Address == in.Decree.Change.Old && in.isBehindAFollower(n) && !in.isNeededForItsSlots(n): // otherwise it catches up
+	case n.Address == in.Decree.Change.Old && in.isBehindAFollower(n) && !in.isNeededForItsSlots(n):
 		return lacksWAL, "lacks WAL that it had sent as the leader"
 	case n.insideRecord:
 		return crashing, "waits inside a WAL record, and cannot catch up"
