@@ -40,8 +40,8 @@ func parseURI(text string) (Conninfo, error) {
 		c = append(c, Keyword{name, value})
 	}
 	for i, k := range c {
-		name, nameErr := url.PathUnescape(k.Name)
-		value, valueErr := url.PathUnescape(k.Value)
+		name, nameErr := url.PathUnescape(strings.Trim(k.Name, " ")) // as from PostgreSQL 18 on
+		value, valueErr := url.PathUnescape(strings.Trim(k.Value, " "))
 		if nameErr != nil || valueErr != nil || !isKeywordName(name) || strings.Contains(value, "\x00") {
 			return nil, errInvalidURI
 		}

@@ -13,6 +13,7 @@ var uris = map[string]string{
 	"postgresql://a:1,[::1]:2,b/db":             "host='a,::1,b' port='1,2,' dbname='db'",
 	"postgresql://%2Frun%2Fpg/db?ssl=true":      "host='/run/pg' dbname='db' sslmode='require'",
 	"postgres:///db?host=a&application_name=@b": "dbname='db' host='a' application_name='@b'",
+	"postgres://a? user=%20b &sslmode=disable ": "host='a' user=' b' sslmode='disable'",
 	"postgres://[::1":                           "",
 	"postgres://[::1]x":                         "",
 	"postgres://a?user":                         "",

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -64,14 +63,6 @@ func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
 	c, err := pgops.ParseConninfo(text)
 	if err != nil {
 		return nil, errors.New(strings.Replace(err.Error(), "primary_conninfo", "the connection string", 1))
-	}
-	if u, err := url.Parse(text); err == nil && strings.Contains(u.Host, ",") { // a URI with several hosts
-		var hosts, ports []string
-		for one := range strings.SplitSeq(u.Host, ",") {
-			host, port, _ := strings.Cut(one, ":")
-			hosts, ports = append(hosts, host), append(ports, port)
-		}
-		c = append(c, pgops.Keyword{Name: "host", Value: strings.Join(hosts, ",")}, pgops.Keyword{Name: "port", Value: strings.Join(ports, ",")})
 	}
 	for _, d := range []struct{ name, variable, value string }{
 		{"host", "PGHOST", ""},
