@@ -238,11 +238,9 @@ func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(pgops.
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_conninfo')").Scan(&text); err != nil {
 		return err
 	}
-	c, err := pgops.ParseConninfo(text)
+	c, _ := pgops.ParseConninfo(text) // an invalid value loses the words that are not keywords
+	c, err := change(c)
 	if err != nil {
-		return err
-	}
-	if c, err = change(c); err != nil {
 		return err
 	}
 	if c.String() == text {

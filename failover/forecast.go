@@ -367,6 +367,8 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, splitRecordProblem, in.adviseOnRejoin(n, leader.Address)})
 		case in.explainLimitPause(n) != "":
 			all = append(all, Concern{n.Address, in.explainLimitPause(n), "raise the setting there, and restart that server"})
+		case n.Follower && n.invalidConninfo && !n.Streaming:
+			all = append(all, Concern{n.Address, "cannot stream, because its primary_conninfo has a syntax error", "correct that setting, and reload the server"})
 		case n.Held && !n.Streaming:
 			all = append(all, Concern{n.Address, "cannot reconnect while its replay is paused", "run SELECT pg_wal_replay_resume() on it"})
 		case !n.Streaming && n.restoreTime > max(in.Timeout, in.Now.Since(n.lastProgress())/2):
@@ -384,6 +386,9 @@ func (in *Input) findWarnings() (all []Concern) {
 				n.Address, "streams from " + n.Sender + ", but no node sends it WAL",
 				"if that server is a copy, stop the follower before it can be promoted, and rebuild it with lsnproxy clone --replace",
 			})
+		}
+		if n.fixedTimeline && !n.HasTarget && in.isNowFollower(n) && !n.Dead {
+			all = append(all, Concern{n.Address, "cannot follow a new leader, because its recovery_target_timeline is not latest", "remove that setting, and restart the server"})
 		}
 	}
 	all = append(all, in.warnOfLeftoverSlots()...)

@@ -96,6 +96,8 @@ type Node struct {
 	Stalled     topology.Instant // since when the follower has had WAL to replay and has replayed none; otherwise 0
 
 	HasTarget       bool             // a recovery target is set, at which a promotion would end the replay
+	fixedTimeline   bool             // recovery_target_timeline is not latest
+	invalidConninfo bool             // primary_conninfo has a syntax error
 	Woken           topology.Instant // when the step WakeFollower last ran on the node
 	TimedOut        topology.Instant // when a step last timed out on the follower
 	ReceiverTimeout time.Duration    // wal_receiver_timeout

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"net"
 	"slices"
@@ -362,7 +361,8 @@ var (
  current_setting('port')::int, COALESCE(host(inet_server_addr()), ''), COALESCE(current_setting('synchronized_standby_slots', true), ''),
  EXTRACT(EPOCH FROM current_setting('wal_receiver_timeout')::interval)::float8,
  concat(current_setting('recovery_target'), current_setting('recovery_target_lsn'), current_setting('recovery_target_name'),
-  current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> '', pg_is_in_recovery() AND ` + conflictCondition + `,
+  current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> '',
+ current_setting('recovery_target_timeline') <> 'latest', pg_is_in_recovery() AND ` + conflictCondition + `,
  pg_is_in_recovery() AND ` + restoreCondition + `, ` + formatLimitsExpression() + `
  FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true`
 
@@ -393,7 +393,8 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	var info, cluster string
 	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline, &streamed,
 		&messageAge, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
-		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.Conflicted, &n.Restoring, &n.limits)
+		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.fixedTimeline,
+		&n.Conflicted, &n.Restoring, &n.limits)
 	if err != nil {
 		return err
 	}
@@ -428,9 +429,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		n.Sender = net.JoinHostPort(n.Sender, strconv.Itoa(senderPort))
 	}
 	c, err := pgops.ParseConninfo(info)
-	if err != nil && n.Follower { // a leader does not use the setting
-		return fmt.Errorf("%s: %w", p.address, err)
-	}
+	n.invalidConninfo = err != nil // the server cannot stream, but a failover may need its WAL
 	n.Upstream, n.CatchUpFrom = c.Address(), c.CatchUpSource()
 	n.QuietedIn, n.Quieted = c.ReceiverStoppedEpoch()
 	n.Name = c.Get("application_name")

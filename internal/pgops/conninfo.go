@@ -1,6 +1,7 @@
 package pgops
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"slices"
@@ -43,26 +44,34 @@ func (c Conninfo) ReceiverStoppedEpoch() (epoch uint64, ok bool) {
 	return epoch, ok && err == nil
 }
 
+const whiteSpace = " \t\n\r"
+
 // ParseConninfo parses a keyword/value string or a URI, like conninfo_parse and conninfo_uri_parse
-// in PostgreSQL's fe-connect.c.
-func ParseConninfo(text string) (Conninfo, error) {
+// in PostgreSQL's fe-connect.c. With an error, it still returns the valid keywords of a keyword/value
+// string: PostgreSQL accepts any text as primary_conninfo, and a repair must keep the user and the name.
+func ParseConninfo(text string) (c Conninfo, firstErr error) {
 	if strings.HasPrefix(text, "postgres://") || strings.HasPrefix(text, "postgresql://") {
 		return parseURI(text)
 	}
-	var c Conninfo
-	for rest := strings.TrimLeft(text, " \t\n\r"); rest != ""; rest = strings.TrimLeft(rest, " \t\n\r") {
-		name, after, ok := strings.Cut(rest, "=")
-		if name = strings.TrimSpace(name); !ok || name == "" || strings.ContainsAny(name, " \t\n\r'\\") {
-			return nil, errors.New("primary_conninfo: a keyword without a value")
+	for rest := strings.TrimLeft(text, whiteSpace); rest != ""; rest = strings.TrimLeft(rest, whiteSpace) {
+		if k, after, err := parseKeyword(rest); err == nil {
+			c, rest = append(c, k), after
+		} else {
+			firstErr = cmp.Or(firstErr, err)
+			rest = strings.TrimLeftFunc(rest, func(r rune) bool { return !strings.ContainsRune(whiteSpace, r) })
 		}
-		value, after, err := parseValue(strings.TrimLeft(after, " \t\n\r"))
-		if err != nil {
-			return nil, err
-		}
-		c = append(c, Keyword{name, value})
-		rest = after
 	}
-	return c, nil
+	return c, firstErr
+}
+
+// parseKeyword parses the name=value pair with which text begins.
+func parseKeyword(text string) (k Keyword, rest string, err error) {
+	name, rest, ok := strings.Cut(text, "=")
+	if k.Name = strings.TrimSpace(name); !ok || k.Name == "" || strings.ContainsAny(k.Name, whiteSpace+`'\`) {
+		return Keyword{}, "", errors.New("primary_conninfo: a keyword without a value")
+	}
+	k.Value, rest, err = parseValue(strings.TrimLeft(rest, whiteSpace))
+	return k, rest, err
 }
 
 // parseValue parses one value, which ends at white space or is in single quotes. A backslash
@@ -81,7 +90,7 @@ func parseValue(text string) (value, rest string, err error) {
 			b.WriteByte(text[i])
 		case quoted && ch == '\'':
 			return b.String(), text[i+1:], nil
-		case !quoted && strings.IndexByte(" \t\n\r", ch) >= 0:
+		case !quoted && strings.IndexByte(whiteSpace, ch) >= 0:
 			return b.String(), text[i:], nil
 		default:
 			b.WriteByte(ch)

@@ -33,11 +33,27 @@ func TestConninfo(t *testing.T) {
 			t.Errorf("%s is read as %v, %v", pointed, again, err)
 		}
 	}
-	for _, bad := range []string{"host", "host='a", "a b=c", "postgres://%zz"} {
-		if info, err := ParseConninfo(bad); err == nil {
-			t.Errorf("%s is read as %v", bad, info)
+	for bad, valid := range map[string]string{
+		"host": "", "host='a": "", "=": "", "postgres://%zz": "", "a b=c": "b='c'",
+		"user=u password=two words application_name=db2": "user='u' password='two' application_name='db2'",
+		"user=u password='open application_name=db2":     "user='u' application_name='db2'",
+	} {
+		if info, err := ParseConninfo(bad); err == nil || info.String() != valid {
+			t.Errorf("%s is read as %v, %v", bad, info, err)
 		}
 	}
+}
+
+// A failover writes the keywords back, even those of an invalid value.
+func FuzzParseConninfo(f *testing.F) {
+	f.Add(`host=a password='it\'s' two words user = 'u`)
+	f.Fuzz(func(t *testing.T, text string) {
+		c, _ := ParseConninfo(text)
+		c = c.WithHost("n", "1")
+		if again, err := ParseConninfo(c.String()); err != nil || !slices.Equal(again, c) {
+			t.Errorf("%s is read as %s: %v", c, again, err)
+		}
+	})
 }
 
 // ParseConninfo and pgconn both read back what String writes.

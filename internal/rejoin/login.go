@@ -51,10 +51,7 @@ func (s *leaderConn) listPrimaryConninfos(existingConninfo string) (kept, source
 	if isOneHost && source.Get("port") == "" { // the server's PGPORT is its own port
 		source = append(source, pgops.Keyword{Name: "port", Value: strconv.Itoa(int(s.conn.Config().Port))})
 	}
-	was, err := pgops.ParseConninfo(existingConninfo)
-	if err != nil {
-		return nil, source
-	}
+	was, _ := pgops.ParseConninfo(existingConninfo) // an invalid value may still have the server's name
 	if name := was.Get("application_name"); name != "" && source.Get("application_name") == "" {
 		source = append(source, pgops.Keyword{Name: "application_name", Value: name})
 	}

@@ -60,4 +60,13 @@ func TestPrimaryConninfoNamesTheLeadersPort(t *testing.T) {
 	if kept, source := leader.listPrimaryConninfos("user=replicator port=1"); kept.Get("port") != info.Get("port") || source.Get("port") != info.Get("port") {
 		t.Errorf("%s; %s", kept, source)
 	}
+	if _, source := leader.listPrimaryConninfos("password=two words application_name=db2"); source.Get("application_name") != "db2" {
+		t.Errorf("an invalid value loses the server's name: %s", source)
+	}
+}
+
+func TestSourceURIWithSeveralHostsKeepsItsPort(t *testing.T) {
+	if c := mustValue(parseLeaderConninfo("postgresql://a,b/postgres?port=5441")); c.Get("host") != "a,b" || c.Get("port") != "5441" {
+		t.Error(c)
+	}
 }
