@@ -155,6 +155,7 @@ func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 			if !told(w.board.View()) {
 				t.Errorf("no warning while the monitor connection is open: %+v", w.board.View().Nodes[0])
 			}
+			w.awaitEstablishedConnection()
 			exec(t, admin, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'")
 			failures := w.Stat().Nodes[0].Failures
 			pgtest.Eventually(t, "the watcher is refused again and again", func() bool { return w.Stat().Nodes[0].Failures > failures+5 })
@@ -207,6 +208,7 @@ func TestServerCannotFork(t *testing.T) {
 	w.awaitStates("leader 0: usable")
 	lost := make(chan struct{})
 	defer w.Await(Need{Node: -1}, func(v *topology.View) bool { return v.Leader != 0 }, func() { close(lost) }).Cancel()
+	w.awaitEstablishedConnection()
 	poor.Store(true)
 	exec(t, dialNode(t, leader), "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'")
 	pgtest.Eventually(t, "the watcher is refused again and again", func() bool { return w.Stat().Nodes[0].Failures > 5 })

@@ -291,7 +291,7 @@ func (f *followerSuite) testReplayLSNAfterCrash(t *testing.T) {
 func (f *followerSuite) testTerminatedConnection(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: 20 * time.Millisecond})
 	before := w.board.View()
-	time.Sleep(50 * time.Millisecond) // only a connection older than Interval is reopened immediately
+	w.awaitEstablishedConnection()
 	lost := make(chan struct{})
 	defer w.Await(Need{Node: -1}, func(v *topology.View) bool { return v.Leader != 0 }, func() { close(lost) }).Cancel()
 	exec(t, f.leader, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'")

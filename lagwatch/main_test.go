@@ -169,6 +169,14 @@ func (w *testWatcher) awaitStates(want string) *topology.View {
 	return w.awaitView(want, Need{Node: -1}, func(v *topology.View) bool { return summarizeView(v) == want })
 }
 
+// awaitEstablishedConnection waits until node 0's monitor connection is older than Interval. Only such a one is reopened immediately.
+func (w *testWatcher) awaitEstablishedConnection() {
+	w.t.Helper()
+	w.awaitView("the monitor connection is established", Need{Node: -1}, func(v *topology.View) bool {
+		return v.Nodes[0].Sampled.Since(v.Nodes[0].Watched) > w.currentOptions().Interval
+	})
+}
+
 // currentToken returns a position that covers every commit acknowledged before the call.
 func (w *testWatcher) currentToken() lsn.Position {
 	w.t.Helper()
