@@ -93,7 +93,7 @@ func (b *viewBuilder) updateTimelineHistory(v *topology.View) {
 	}
 	reused := uint32(0)
 	// One run of a server has one history, however it was learned. Inferred ancestors prove no conflict.
-	if (leader.ledTimeline != next.Timeline || leader.run != b.historyRun) && (leader.history.Known() || next.Timeline == previous.Timeline) {
+	if (!leader.hasLed(next.Timeline) || leader.run != b.historyRun) && (leader.history.Known() || next.Timeline == previous.Timeline) {
 		reused = findReusedTimeline(previous, next, leader)
 	}
 	// A server that has missed a failover is promoted until its number is new, so the reused one is an ancestor.

@@ -14,10 +14,16 @@ func findReusedTimeline(previous, next lsn.History, leader *nodeRecord) uint32 {
 	if number := previous.FindConflict(next); number != 0 {
 		return number
 	}
-	if next.Timeline == previous.Timeline && next.Timeline > 1 && leader.wasFollower && leader.ledTimeline != next.Timeline {
+	if next.Timeline == previous.Timeline && next.Timeline > 1 && leader.wasFollower && !leader.hasLed(next.Timeline) {
 		return next.Timeline
 	}
 	return 0
+}
+
+// hasLed reports whether the node has been the leader of the timeline, and may still have its WAL. A server that was
+// rebuilt from an earlier timeline begins another one when it is promoted, whatever its number.
+func (r *nodeRecord) hasLed(timeline uint32) bool {
+	return r.ledTimeline == timeline && !r.lostLedTimeline
 }
 
 // recordLeadership notes which nodes lead the View's timeline, and which may hold other WAL under the
@@ -28,7 +34,7 @@ func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 	for i := range b.nodes {
 		switch r := &b.nodes[i]; {
 		case r == leader || r.isSameServer(leader):
-			r.ledTimeline, r.ownTimeline, r.doubt, r.outlived = leader.position.Timeline, 0, doubt{}, false
+			r.ledTimeline, r.lostLedTimeline, r.ownTimeline, r.doubt, r.outlived = leader.position.Timeline, false, 0, doubt{}, false
 			if r.up && r.leader && v.Nodes[i].Position.Timeline != 0 {
 				v.Nodes[i].Position.Timeline = v.History.Timeline
 			}
@@ -46,7 +52,7 @@ func (r *nodeRecord) recordRole(s *sample, timeline uint32) {
 			r.primarySince = max(s.begun, s.ended)
 		}
 		r.primaryTimeline = s.position.Timeline
-		if r.ownTimeline == 0 && r.ledTimeline != r.primaryTimeline {
+		if r.ownTimeline == 0 && !r.hasLed(r.primaryTimeline) {
 			r.ownTimeline = r.primaryTimeline
 		}
 	} else if timeline != 0 && r.primaryTimeline >= timeline && r.ledTimeline != r.primaryTimeline {

@@ -247,6 +247,31 @@ func TestReusedTimelineNumber(t *testing.T) {
 	}
 }
 
+func TestTimelineNumberReusedAtOneAddress(t *testing.T) {
+	for name, c := range map[string]struct {
+		replayed, branch lsn.LSN // as a follower on timeline 1, and as the leader afterwards
+		lost             bool
+	}{
+		"rebuilt":                         {500, 500, true},
+		"rebuilt from a lagging follower": {480, 480, true},
+		"recovered before a checkpoint":   {800, 500, false},
+	} {
+		f := newHealthyFakeCluster(t)
+		f.failNode(0)
+		f.failNode(2)
+		f.sampleLeader(1, 2, 800, 500)
+		first := f.board.View().Nodes[1].Position
+		f.failNode(1)
+		f.sampleFollower(1, 1, c.replayed)
+		for range 2 {
+			f.sampleLeader(1, 2, 9000, c.branch)
+			if v := f.board.View(); v.Leader != 1 || v.History.Contains(first) == c.lost || !v.History.Contains(v.Nodes[1].Position) || v.Reuses > 1 {
+				t.Errorf("%s: leader %d with the history %v, after %d reuses", name, v.Leader, v.History, v.Reuses)
+			}
+		}
+	}
+}
+
 func TestReusedTimelineNumberAsAnAncestor(t *testing.T) {
 	ends := []lsn.LSN{500, 9000, 9100}
 	for _, c := range []struct {

@@ -63,6 +63,7 @@ type nodeRecord struct {
 	highestTimeline  uint32           // highest timeline that the node has reported for its current system identifier
 	followedTimeline uint32           // highest timeline on which the server has been seen as a follower since it started
 	ledTimeline      uint32           // the latest timeline on which the node was accepted as the leader
+	lostLedTimeline  bool             // it has since been a follower without any WAL of that timeline
 	primaryTimeline  uint32           // the latest timeline on which it has accepted writes
 	primarySince     topology.Instant // when a sample first showed it as a primary on its timeline
 	earlier          lsn.Position     // its position in the sample before the latest
@@ -196,6 +197,9 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		r.receivedAt = s.begun
 	}
 	r.outlived = r.outlived && s.leader
+	if !s.leader {
+		r.lostLedTimeline = s.position.Timeline < r.ledTimeline && v.NumberedHistory().Contains(s.position)
+	}
 	r.recordRole(&s, v.TimelineNumber(v.History.Timeline))
 	r.highestTimeline = max(r.highestTimeline, s.position.Timeline)
 	if s.connOpenedAt != r.connOpenedAt {
@@ -405,7 +409,8 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 			leader = i
 			// A history that differs from that of an earlier leader of this timeline counts as a
 			// second claim, even if that leader is unreachable.
-			if !b.historySource.isInferred() && r.hasConflictingHistory(v.NumberedHistory()) && !b.isFollowedByFormerLeader(r) {
+			replacesItself := r.ledTimeline == r.position.Timeline && r.lostLedTimeline
+			if !b.historySource.isInferred() && r.hasConflictingHistory(v.NumberedHistory()) && !b.isFollowedByFormerLeader(r) && !replacesItself {
 				claims++
 			}
 		}
