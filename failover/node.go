@@ -61,6 +61,9 @@ type Node struct {
 
 	ledHistory lsn.History // History when the node last led Timeline
 
+	commits     lsn.LSN          // leader: covers every commit, also those of direct clients; 0 if unknown
+	commitsSeen topology.Instant // when the sample that found it began
+
 	Archived       string        // the last file that the node has archived; "" if unknown
 	archiveFailure string        // the file that it has failed to archive since; "" if there is none
 	archives       bool          // archive_mode is not off

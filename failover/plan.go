@@ -217,11 +217,9 @@ type Input struct {
 	// proxies that have reported to this coordinator.
 	Acked    []lsn.Position
 	Unplaced []uint32 // timelines on which some proxy acknowledged commits with an unknown LSN
-	// Committed covers every commit on the leader, also those of direct clients. It is zero if unknown.
-	Committed lsn.Position
-	Nodes     []Node
-	Wish      *Wish
-	wishedAt  topology.Instant // when Wish arrived
+	Nodes    []Node
+	Wish     *Wish
+	wishedAt topology.Instant // when Wish arrived
 	// Mark is the former leader's flush LSN after all proxies stopped writing. In a switchover, the
 	// node to promote must reach this LSN. It is 0 until this coordinator has flushed the former
 	// leader's WAL.

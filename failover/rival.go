@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -196,10 +197,10 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) && in.followerInContactWith(in.Decree.Leader) == nil {
 		return false
 	}
-	committed := leader.Wrote // if the end of the commits is unknown, any WAL may hold one
-	if in.Committed.Timeline == d.Timeline && in.Committed.LSN != 0 {
-		committed = in.Committed.LSN
+	if in.awaitsCommitLSN(leader, rival.LedSince) {
+		return true
 	}
+	committed := cmp.Or(leader.commits, leader.Wrote) // if the end of the commits is unknown, any WAL may hold one
 	// A receiver that the leader refuses for its timeline appears to stream for a moment.
 	other := in.describePrimary(rival)
 	other.Followed = slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.streamsTimeline(&n, rival.Timeline) && n.Sender != d.Leader })
@@ -212,6 +213,23 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 		own.End = end
 	}
 	return topology.KeepsLeader(own, other, max(committed, in.highestAckedCommitLSN(d.Timeline)))
+}
+
+// awaitsCommitLSN reports whether the leader's commits were last sampled before the given time, and should
+// be again soon. A leader that refuses logins keeps its old sample, so the wait has a limit.
+func (in *Input) awaitsCommitLSN(leader *Node, since topology.Instant) bool {
+	return leader.isReachable() && leader.commits != 0 && leader.commitsSeen <= since && in.Now.Since(since) < in.Timeout
+}
+
+// findLeaderThatOutlived returns the former leader if it has accepted writes without a break since before the
+// rival's promotion, and Patroni does not deny that it leads. Otherwise it returns nil.
+func (in *Input) findLeaderThatOutlived(rival *Node) *Node {
+	old := in.nodeAt(in.Decree.Change.Old)
+	if old == nil || !in.isPromotedRival(rival) || !old.isReachable() || !in.inCluster(old) || old.Follower || old.Timeline != in.Decree.Timeline ||
+		old.Denial != "" || max(old.Began, old.Recovered) >= rival.LedSince {
+		return nil
+	}
+	return old
 }
 
 func (in *Input) describePrimary(n *Node) topology.Primary {
@@ -230,6 +248,14 @@ func (in *Input) planAdoptExternalLeader() Step {
 		leader = n
 	} else if leader == nil {
 		return Step{Phase: Choose, Blocked: true, Why: why}
+	} else if old := in.findLeaderThatOutlived(leader); old != nil { // the fence has let running transactions commit
+		if in.awaitsCommitLSN(old, in.Since) {
+			return Step{Phase: Measure, Node: old.Address, Why: "waiting for the last commits of " + old.Address}
+		}
+		before := *in
+		if before.Decree.Leader = old.Address; before.isLeaderKeptDespite(leader) {
+			leader = old
+		}
 	}
 	if in.isClaimDisputed(leader) {
 		return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf("%s has led timeline %d, and has not been rejoined to %s, which also claims it", c.Old, c.Timeline, leader.Address)}

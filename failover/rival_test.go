@@ -351,9 +351,15 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		change func(in *Input, leader *Node)
 		kept   bool
 	}{
-		"the rival has every commit": {func(in *Input, _ *Node) { in.Committed = lsn.Position{Timeline: 2, LSN: 300} }, false},
-		"the rival has all WAL":      {func(_ *Input, leader *Node) { leader.Wrote = 400 }, false},
-		"the rival has more WAL":     {func(_ *Input, leader *Node) { leader.Wrote, leader.Replayed = 300, 300 }, true},
+		"the rival has every commit": {func(in *Input, leader *Node) { leader.commits, leader.commitsSeen = 300, in.Now }, false},
+		"the commits were sampled before the promotion": {func(in *Input, leader *Node) {
+			leader.commits, leader.commitsSeen, in.Nodes[2].LedSince = 300, in.Now-1, in.Now
+		}, true},
+		"they are not sampled again": {func(in *Input, leader *Node) {
+			leader.commits, leader.commitsSeen, in.Nodes[2].LedSince = 300, 1, in.Now-topology.Instant(in.Timeout)
+		}, false},
+		"the rival has all WAL":  {func(_ *Input, leader *Node) { leader.Wrote = 400 }, false},
+		"the rival has more WAL": {func(_ *Input, leader *Node) { leader.Wrote, leader.Replayed = 300, 300 }, true},
 		"the leader was restored": {func(in *Input, leader *Node) {
 			leader.Wrote, leader.Replayed, in.Nodes[1].Streaming, in.Nodes[1].Replayed = 300, 300, false, 400
 		}, false},
@@ -389,10 +395,38 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 	}
 }
 
+func TestObservedLeaderIsComparedAgainAfterTheFence(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(in *Input, old *Node)
+		leader string
+	}{
+		"it has committed during the fence": {func(*Input, *Node) {}, "n1:5432"},
+		"the rival has every commit":        {func(_ *Input, old *Node) { old.commits = 400 }, "n3:5432"},
+		"it has not been sampled since":     {func(in *Input, old *Node) { old.commits, old.commitsSeen = 400, in.Since }, ""},
+		"it has restarted":                  {func(in *Input, old *Node) { old.Began = in.Now }, "n3:5432"},
+		"it has been unreachable":           {func(in *Input, old *Node) { old.Recovered = in.Now }, "n3:5432"},
+		"it has failed":                     {func(_ *Input, old *Node) { old.Failed = "refused" }, "n3:5432"},
+		"Patroni denies it":                 {func(_ *Input, old *Node) { old.Denial = "replica" }, "n3:5432"},
+		"an operator has adopted the rival": {func(in *Input, _ *Node) { in.Decree.Change.Adopt = "n3:5432" }, "n3:5432"},
+	} {
+		in := newAgentInput()
+		old, rival := &in.Nodes[0], &in.Nodes[2]
+		in.Mode, in.Voters, in.Fenced, in.Since = Observe, 1, true, in.Now-1
+		in.Decree.Leader, in.Decree.Change = "", &Change{Trigger: Observed, Phase: Fence, Old: old.Address, Timeline: 2}
+		old.Wrote, old.commits, old.commitsSeen, old.Began, old.Recovered = 500, 500, in.Now, 1, 0
+		rival.Follower, rival.Streaming, rival.Timeline, rival.LedSince = false, false, 3, in.Now-2
+		rival.History = lsn.History{Timeline: 3, Ancestors: []lsn.Switch{{Timeline: 1, End: 100}, {Timeline: 2, End: 400}}}
+		c.change(in, old)
+		if s := in.planAdoptExternalLeader(); s.Decree.Leader != c.leader || s.Blocked {
+			t.Errorf("%s: %+v, want the leader %q", name, s, c.leader)
+		}
+	}
+}
+
 func TestObservedLeaderWithAFollowerIsKeptWhileUnreachable(t *testing.T) {
 	for sender, kept := range map[string]bool{"n1:5432": true, "n3:5432": false, "": false} {
 		in := newAgentInput()
-		in.Mode, in.Committed = Observe, lsn.Position{Timeline: 2, LSN: 500}
+		in.Mode, in.Nodes[0].Wrote = Observe, 500
 		leader, rival := &in.Nodes[0], &in.Nodes[2]
 		leader.Failed, leader.Led, in.Nodes[1].Streaming = "no answer", secondsAfterStart(60), sender != ""
 		rival.Follower, rival.Streaming, rival.Timeline, rival.LedSince = false, false, 3, secondsAfterStart(55)

@@ -84,8 +84,6 @@ type Options struct {
 	// Observed returns the node in the View of package lagwatch, or zero. That package checks a restarted
 	// server sooner than the Runner may. Observed may be nil.
 	Observed func(address string) topology.Node
-	// Committed returns a position that covers every commit on the leader, or zero. It may be nil.
-	Committed func() lsn.Position
 
 	Log *slog.Logger
 }
@@ -405,12 +403,12 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 		if n := &in.Nodes[i]; r.o.Observed != nil {
 			seen := r.o.Observed(n.Address)
 			n.Regressed, n.WasAhead = n.Regressed || seen.Regressed && !n.Follower, seen.WasAhead
+			if seen.Run == n.Identity.Run && seen.Commits != 0 {
+				n.commits, n.commitsSeen = seen.Commits, seen.Sampled
+			}
 		}
 	}
 	in.markSplitRecords()
-	if r.o.Committed != nil {
-		in.Committed = r.o.Committed()
-	}
 	if r.o.Unplaced != nil {
 		own.Unplaced = r.o.Unplaced()
 	}

@@ -9,7 +9,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/config"
-	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -51,13 +50,6 @@ func (p *Proxy) startFailover(c config.Config) {
 			return nodes[i]
 		}
 		return topology.Node{}
-	}
-	o.Committed = func() lsn.Position {
-		v := p.board.View()
-		if v.Leader == topology.NoLeader {
-			return lsn.Position{}
-		}
-		return lsn.Position{Timeline: v.TimelineNumber(v.History.Timeline), LSN: v.Nodes[v.Leader].Commits}
 	}
 	o.Patroni = f.PatroniURLs()
 	o.Priority = func(address string) int { return p.currentConfig().NodePriority(address) }
