@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,22 +25,30 @@ const selfTestTimeouts = 10
 func (a *agent) runSelfTests(ctx context.Context) {
 	var due time.Time
 	var tested serverState
-	var cleanedPID int
+	var cleanedPID, triedPID int
+	hasTargetsToCancel := func(s *state) bool {
+		return s.isRunningLeader() && s.order.OtherLeader == "" && s.server.pid != cleanedPID
+	}
+	// This is done once for each start of a leader, because a target that is set later is meant for a restore.
+	cancelTargets := func() (err error) {
+		if now, _ := a.snapshot(); hasTargetsToCancel(&now) {
+			if err = a.newRejoin("").CancelRecoveryTargets(ctx); err == nil {
+				cleanedPID = now.server.pid
+			}
+		}
+		return err
+	}
 	for ctx.Err() == nil {
 		s, changed := a.snapshot()
 		if !s.active || time.Now().Before(due) && s.server.ready == tested.ready || a.newRejoin("").IsBusy() {
+			if hasTargetsToCancel(&s) && s.server.pid != triedPID { // a promotion causes no self-test
+				triedPID = s.server.pid
+				_ = cancelTargets() // the next self-test reports a failure
+			}
 			sleep(ctx, s.timeout/3, changed)
 			continue
 		}
-		err := a.testSelf(ctx, &s)
-		// This is done once for each start of a leader, because a target that is set later is meant for a restore.
-		if now, _ := a.snapshot(); now.isRunningLeader() && now.order.OtherLeader == "" && now.server.pid != cleanedPID {
-			if targetErr := a.newRejoin("").CancelRecoveryTargets(ctx); targetErr == nil {
-				cleanedPID = now.server.pid
-			} else if err == nil {
-				err = targetErr
-			}
-		}
+		err := cmp.Or(a.testSelf(ctx, &s), cancelTargets())
 		problem := ""
 		if err != nil && ctx.Err() == nil {
 			problem = "the self-test fails: " + err.Error()
