@@ -250,11 +250,12 @@ func TestReusedTimelineNumber(t *testing.T) {
 func TestTimelineNumberReusedAtOneAddress(t *testing.T) {
 	for name, c := range map[string]struct {
 		replayed, branch lsn.LSN // as a follower on timeline 1, and as the leader afterwards
-		lost             bool
+		streams, lost    bool
 	}{
-		"rebuilt":                         {500, 500, true},
-		"rebuilt from a lagging follower": {480, 480, true},
-		"recovered before a checkpoint":   {800, 500, false},
+		"rebuilt":                                {500, 500, false, true},
+		"rebuilt from a lagging follower":        {480, 480, false, true},
+		"rebuilt from a follower that was ahead": {520, 520, true, true},
+		"recovered before a checkpoint":          {800, 500, false, false},
 	} {
 		f := newHealthyFakeCluster(t)
 		f.failNode(0)
@@ -262,7 +263,7 @@ func TestTimelineNumberReusedAtOneAddress(t *testing.T) {
 		f.sampleLeader(1, 2, 800, 500)
 		first := f.board.View().Nodes[1].Position
 		f.failNode(1)
-		f.sampleFollower(1, 1, c.replayed)
+		f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: c.replayed}, timelineFromReceiver: c.streams})
 		for range 2 {
 			f.sampleLeader(1, 2, 9000, c.branch)
 			if v := f.board.View(); v.Leader != 1 || v.History.Contains(first) == c.lost || !v.History.Contains(v.Nodes[1].Position) || v.Reuses > 1 {

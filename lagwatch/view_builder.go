@@ -198,7 +198,8 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	r.outlived = r.outlived && s.leader
 	if !s.leader {
-		r.lostLedTimeline = s.position.Timeline < r.ledTimeline && v.NumberedHistory().Contains(s.position)
+		// Without a WAL receiver, a former leader may report the timeline of its last checkpoint.
+		r.lostLedTimeline = s.position.Timeline < r.ledTimeline && (s.timelineFromReceiver || v.NumberedHistory().Contains(s.position))
 	}
 	r.recordRole(&s, v.TimelineNumber(v.History.Timeline))
 	r.highestTimeline = max(r.highestTimeline, s.position.Timeline)
