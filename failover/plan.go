@@ -291,6 +291,8 @@ type Step struct {
 	Decree  Decree // the new leader record, if the action is to store one
 	Blocked bool   // no progress is possible until an operator acts or a node returns
 	Why     string
+
+	needsSample bool // the step waits until package lagwatch has sampled Node
 }
 
 // Next returns the next step for the given state. It has no side effects. Only the coordinator may

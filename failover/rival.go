@@ -221,12 +221,12 @@ func (in *Input) awaitsCommitLSN(leader *Node, since topology.Instant) bool {
 	return leader.isReachable() && leader.commits != 0 && leader.commitsSeen <= since && in.Now.Since(since) < in.Timeout
 }
 
-// findLeaderThatOutlived returns the former leader if it has accepted writes without a break since before the
-// rival's promotion, and Patroni does not deny that it leads. Otherwise it returns nil.
+// findLeaderThatOutlived returns the former leader if it still accepts writes, has not been seen to fail or restart
+// since the rival's promotion, and Patroni does not deny that it leads. Otherwise it returns nil.
 func (in *Input) findLeaderThatOutlived(rival *Node) *Node {
 	old := in.nodeAt(in.Decree.Change.Old)
 	if old == nil || !in.isPromotedRival(rival) || !old.isReachable() || !in.inCluster(old) || old.Follower || old.Timeline != in.Decree.Timeline ||
-		old.Denial != "" || max(old.Began, old.Recovered) >= rival.LedSince {
+		old.Denial != "" || max(old.Restarts[0], old.Recovered) >= rival.LedSince {
 		return nil
 	}
 	return old
@@ -250,7 +250,7 @@ func (in *Input) planAdoptExternalLeader() Step {
 		return Step{Phase: Choose, Blocked: true, Why: why}
 	} else if old := in.findLeaderThatOutlived(leader); old != nil { // the fence has let running transactions commit
 		if in.awaitsCommitLSN(old, in.Since) {
-			return Step{Phase: Measure, Node: old.Address, Why: "waiting for the last commits of " + old.Address}
+			return Step{Phase: Measure, Node: old.Address, Why: "waiting for the last commits of " + old.Address, needsSample: true}
 		}
 		before := *in
 		if before.Decree.Leader = old.Address; before.isLeaderKeptDespite(leader) {

@@ -403,7 +403,8 @@ func TestObservedLeaderIsComparedAgainAfterTheFence(t *testing.T) {
 		"it has committed during the fence": {func(*Input, *Node) {}, "n1:5432"},
 		"the rival has every commit":        {func(_ *Input, old *Node) { old.commits = 400 }, "n3:5432"},
 		"it has not been sampled since":     {func(in *Input, old *Node) { old.commits, old.commitsSeen = 400, in.Since }, ""},
-		"it has restarted":                  {func(in *Input, old *Node) { old.Began = in.Now }, "n3:5432"},
+		"it has restarted":                  {func(in *Input, old *Node) { old.Restarts[0] = in.Now }, "n3:5432"},
+		"this proxy has just started":       {func(in *Input, old *Node) { old.Began = in.Now }, "n1:5432"},
 		"it has been unreachable":           {func(in *Input, old *Node) { old.Recovered = in.Now }, "n3:5432"},
 		"it has failed":                     {func(_ *Input, old *Node) { old.Failed = "refused" }, "n3:5432"},
 		"Patroni denies it":                 {func(_ *Input, old *Node) { old.Denial = "replica" }, "n3:5432"},
@@ -417,7 +418,7 @@ func TestObservedLeaderIsComparedAgainAfterTheFence(t *testing.T) {
 		rival.Follower, rival.Streaming, rival.Timeline, rival.LedSince = false, false, 3, in.Now-2
 		rival.History = lsn.History{Timeline: 3, Ancestors: []lsn.Switch{{Timeline: 1, End: 100}, {Timeline: 2, End: 400}}}
 		c.change(in, old)
-		if s := in.planAdoptExternalLeader(); s.Decree.Leader != c.leader || s.Blocked {
+		if s := in.planAdoptExternalLeader(); s.Decree.Leader != c.leader || s.Blocked || s.needsSample != (c.leader == "") {
 			t.Errorf("%s: %+v, want the leader %q", name, s, c.leader)
 		}
 	}

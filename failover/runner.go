@@ -84,6 +84,8 @@ type Options struct {
 	// Observed returns the node in the View of package lagwatch, or zero. That package checks a restarted
 	// server sooner than the Runner may. Observed may be nil.
 	Observed func(address string) topology.Node
+	// Resample asks that package for a new sample of the node. It must not block, and may be nil.
+	Resample func(address string)
 
 	Log *slog.Logger
 }
@@ -309,6 +311,9 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 	r.setPollingRate(step)
 	r.notifyHooks(step, in)
 	if step.Do == Wait {
+		if step.needsSample && r.o.Resample != nil {
+			r.o.Resample(step.Node)
+		}
 		if step.Phase == Steady {
 			r.updateLostWALEstimates(ctx, state, in)
 			r.history.submitUpdateIfDue(in, r.decider.State().Failovers) // includes the entries just revised

@@ -4,13 +4,32 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
+
+// findObservedNode returns the node in the current View, or zero.
+func (p *Proxy) findObservedNode(address string) topology.Node {
+	nodes := p.board.View().Nodes
+	if i := slices.IndexFunc(nodes, func(n topology.Node) bool { return n.Address == address && n.State != topology.Removed }); i >= 0 {
+		return nodes[i]
+	}
+	return topology.Node{}
+}
+
+// requestSample makes the watcher sample a node at once, instead of after monitor.interval.
+func (p *Proxy) requestSample(address string) {
+	if n, now := p.findObservedNode(address), topology.Now(); n.Address != "" {
+		wait := p.watcher.Await(lagwatch.Need{Node: n.ID, Next: true}, func(v *topology.View) bool { return v.Nodes[n.ID].Sampled > now }, func() {})
+		time.AfterFunc(time.Second, wait.Cancel) // the node may not answer
+	}
+}
 
 // startFailover starts the component that detects a failed leader and runs failovers, if the
 // configuration needs it.
@@ -44,13 +63,7 @@ func (p *Proxy) startFailover(c config.Config) {
 	o.MayBeLeaderCopy = func(address string, run int64, timeline uint32) bool {
 		return p.board.View().MayBeLeaderCopy(address, run, timeline)
 	}
-	o.Observed = func(address string) topology.Node {
-		nodes := p.board.View().Nodes
-		if i := slices.IndexFunc(nodes, func(n topology.Node) bool { return n.Address == address && n.State != topology.Removed }); i >= 0 {
-			return nodes[i]
-		}
-		return topology.Node{}
-	}
+	o.Observed, o.Resample = p.findObservedNode, p.requestSample
 	o.Patroni = f.PatroniURLs()
 	o.Priority = func(address string) int { return p.currentConfig().NodePriority(address) }
 	o.NoLoadBalance = func(addresses []string) { p.watcher.SetDrained(topology.DrainedByPatroni, addresses) }
