@@ -77,6 +77,7 @@ func Run(ctx context.Context, o Options) error {
 	} else if a.state.server.becomesLeader { // it must be fenced before it accepts a login
 		a.state.verified = a.wasVerifiedBefore()
 	}
+	a.state.verified = a.state.verified && !a.state.server.isProcessOne()
 	repairs := a.newRepairer()
 	var all sync.WaitGroup
 	for _, url := range a.Proxies {

@@ -2,14 +2,22 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"slices"
+	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
 // checkRestart fails if the agent is known to be unable to start its server again. No check short of a start proves the opposite.
 func (a *agent) checkRestart(ctx context.Context, s *state) error {
+	if name, _ := os.ReadFile("/proc/1/comm"); isOnlyCommandOfInit(s.server.pid, strings.TrimSpace(string(name)), pgproc.ListChildren(1)) {
+		return errors.New("the container and its agent would end when the server stops" + containerAdvice)
+	}
 	if len(a.StartCommand) > 0 {
 		if _, err := exec.LookPath(a.StartCommand[0]); err != nil {
 			return fmt.Errorf("agent.start_command: %w", err)
@@ -24,6 +32,13 @@ func (a *agent) checkRestart(ctx context.Context, s *state) error {
 		return fmt.Errorf("the server would not start again, because pg_hba.conf has %s", problem)
 	}
 	return nil
+}
+
+const containerAdvice = `: see "Containers" in docs/agent.md`
+
+// isOnlyCommandOfInit reports whether process 1, with the given name and children, has started the process pid, and exits with it.
+func isOnlyCommandOfInit(pid int, name string, children []int) bool {
+	return slices.Contains([]string{"tini", "tini-static", "docker-init", "dumb-init"}, name) && len(children) > 0 && children[0] == pid
 }
 
 // hbaProblemQuery skips a rule that has both a type and an error, such as hostssl without ssl, which PostgreSQL accepts.

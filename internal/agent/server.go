@@ -72,6 +72,10 @@ func (s serverState) isGuardedNonWriter() bool {
 	return !s.writable && s.hasStandbySignal && (s.pid == 0 || s.system != 0)
 }
 
+// isProcessOne reports whether the server is the first process of its PID namespace. The kernel discards
+// SIGSTOP for that process without an error, and ends all others when it exits.
+func (s serverState) isProcessOne() bool { return s.pid == 1 }
+
 func (s serverState) runsAsFollower() bool {
 	return s.pid != 0 && !s.writable && !s.stopping && s.hasStandbySignal
 }

@@ -104,6 +104,9 @@ func (s *state) recordServerState(server serverState, readAt, now time.Time) boo
 	if server.writable && server.ready {
 		s.leaderPID = server.pid
 	}
+	if server.isProcessOne() { // the directory may have been verified while the server was stopped
+		s.verified, s.cannotFence = false, true
+	}
 	s.server, s.serverReadAt = server, readAt
 	return server != was
 }

@@ -76,8 +76,8 @@ func (a *agent) verifyNode(ctx context.Context) error {
 	switch {
 	case s.server.pid == 0:
 		err = a.verifyStoppedServer(ctx, &s)
-	case s.server.pid == 1: // the kernel discards SIGSTOP for it without an error, and its exit ends the agent
-		err = mismatchError{errors.New("the server is process 1, which the agent can neither fence nor restart: give the container an init process")}
+	case s.server.isProcessOne():
+		err = mismatchError{errors.New("the server is process 1, which the agent can neither fence nor restart" + containerAdvice)}
 	case !s.server.ready || s.isSuspended():
 		return nil
 	case s.server.system == 0: // a leader would pass for a follower
