@@ -30,6 +30,7 @@
 //	environment.go  the server's environment variables
 //	shell.go        the variables that a shell command needs
 //	process.go      the server's process and its lock files
+//	hidden_server.go  noticing a server in another container
 //	leader.go       checks on the leader
 //	conninfo.go     the connection strings for the leader
 //	login.go        the choice of the server's primary_conninfo

@@ -148,22 +148,31 @@ func (h *localServer) killOrphans(ctx context.Context) error {
 		return errors.Join(errors.New("the server is still running"), ctx.Err())
 	}
 	gone := waitFor(ctx, func() bool {
-		none := true
-		processes, _ := os.ReadDir("/proc") // without /proc, PostgreSQL's own check remains
-		for _, p := range processes {
-			if pid, err := strconv.Atoi(p.Name()); err == nil && !h.isRunning() {
-				if yes, _ := checkServerProcess(pid, h.data); yes {
-					_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended meanwhile
-					none = false
-				}
+		processes := h.listServerProcesses()
+		for _, pid := range processes {
+			if !h.isRunning() {
+				_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended meanwhile
 			}
 		}
-		return none && !h.isRunning()
+		return len(processes) == 0 && !h.isRunning()
 	})
 	if !gone && ctx.Err() == nil {
 		return errors.New("processes of the stopped server are still running")
 	}
 	return ctx.Err()
+}
+
+// listServerProcesses returns the PostgreSQL processes that are known to run in the data directory.
+func (h *localServer) listServerProcesses() (all []int) {
+	processes, _ := os.ReadDir("/proc") // without /proc, PostgreSQL's own check remains
+	for _, p := range processes {
+		if pid, err := strconv.Atoi(p.Name()); err == nil {
+			if yes, _ := checkServerProcess(pid, h.data); yes {
+				all = append(all, pid)
+			}
+		}
+	}
+	return all
 }
 
 // waitFor polls a condition for up to 30 seconds, and reports whether it became true.

@@ -247,6 +247,9 @@ func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) erro
 	if err != nil {
 		return err
 	}
+	if h.postmasterPID() == 1 {
+		return errProcessOne
+	}
 	info, err := parseLeaderConninfo(r.Source)
 	if err != nil {
 		return fmt.Errorf("cannot follow the leader: %w", err)

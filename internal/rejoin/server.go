@@ -41,6 +41,9 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := h.checkNoHiddenServer(ctx); err != nil {
+		return nil, err
+	}
 	if err := h.removeStaleLockFiles(); err != nil {
 		return nil, err
 	}

@@ -1,0 +1,33 @@
+package rejoin
+
+import (
+	"errors"
+	"os"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+// From another container, a running server shows only as a lock file with a foreign process ID, and open files.
+func TestServerInAnotherContainerIsLeftAlone(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	h := mustValue(r.locateServer(soon(t)))
+	must(t, h.writeFile(s.path("postmaster.pid"), []byte("1\n")))
+	open := mustValue(os.OpenFile(s.path("global/1262"), os.O_RDWR, 0))
+	defer open.Close()
+	if !showsOpenFiles(s.path("global")) {
+		t.Skip("this file system does not show open files")
+	}
+	for _, err := range []error{r.Run(soon(t)), r.Start(soon(t), "")} {
+		if !errors.Is(err, errHiddenServer) {
+			t.Errorf("beside a running server: %v", err)
+		}
+	}
+	mustValue(os.Stat(s.path("postmaster.pid")))
+
+	must(t, open.Close())
+	must(t, r.Follow(soon(t), ""))
+	s.checkFollows()
+}
