@@ -200,7 +200,10 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	if in.awaitsCommitLSN(leader, rival.LedSince) {
 		return true
 	}
-	committed := cmp.Or(leader.commits, leader.Wrote) // if the end of the commits is unknown, any WAL may hold one
+	if f := in.followerInContactWith(d.Leader); !leader.isReachable() && f != nil && f.Seen < rival.LedSince {
+		return true // its next health check shows what the leader had sent before the promotion
+	}
+	committed := cmp.Or(leader.commits, in.findHighestLSNOfLeader(leader)) // if the end of the commits is unknown, any WAL may hold one
 	// A receiver that the leader refuses for its timeline appears to stream for a moment.
 	other := in.describePrimary(rival)
 	other.Followed = slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.streamsTimeline(&n, rival.Timeline) && n.Sender != d.Leader })
@@ -213,6 +216,24 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 		own.End = end
 	}
 	return topology.KeepsLeader(own, other, max(committed, in.highestAckedCommitLSN(d.Timeline)))
+}
+
+// findHighestLSNOfLeader returns the most WAL that the recorded leader is known to have flushed. If this
+// proxy cannot reach it, the other proxies and its followers may know more.
+func (in *Input) findHighestLSNOfLeader(leader *Node) lsn.LSN {
+	end := leader.Wrote
+	if leader.isReachable() {
+		return end
+	}
+	for _, s := range in.Sights {
+		if s.Leader == leader.Address && s.Timeline == leader.Timeline {
+			end = max(end, s.End)
+		}
+	}
+	if f := in.followerInContactWith(leader.Address); f != nil {
+		end = max(end, f.Received)
+	}
+	return end
 }
 
 // awaitsCommitLSN reports whether the leader's commits were last sampled before the given time, and should

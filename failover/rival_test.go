@@ -375,6 +375,16 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		"it is cut off, but sends WAL": {func(in *Input, leader *Node) {
 			leader.Failed, in.Sights[0].Silent, in.Nodes[1].Seen, in.Nodes[1].Heard = "no answer", time.Minute, in.Now, 0
 		}, true},
+		"only another proxy knows its WAL": {func(in *Input, leader *Node) {
+			leader.Failed, leader.Wrote, in.Nodes[1].Streaming = "no answer", 400, false
+			in.Voters, in.Sights = 3, append(in.Sights, Sight{Leader: leader.Address, Timeline: 2, End: 500})
+		}, true},
+		"only its follower knows its WAL": {func(in *Input, leader *Node) {
+			leader.Failed, leader.Wrote, in.Nodes[1].Seen, in.Nodes[1].Heard, in.Nodes[1].Received = "no answer", 400, in.Now, 0, 500
+		}, true},
+		"its follower has no more WAL": {func(in *Input, leader *Node) {
+			leader.Failed, leader.Wrote, in.Nodes[1].Seen, in.Nodes[1].Heard, in.Nodes[1].Received = "no answer", 400, in.Now, 0, 400
+		}, false},
 		"it has gone silent": {func(in *Input, leader *Node) {
 			leader.Failed, in.Sights[0].Silent, in.Nodes[1].Seen, in.Nodes[1].Heard = "no answer", time.Minute, in.Now, time.Minute
 		}, false},
