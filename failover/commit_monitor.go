@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -182,7 +183,7 @@ func (m *CommitMonitor) checkWhileLeader(ctx context.Context, address string, ti
 	}
 	m.mu.Unlock()
 	limited, cancel := context.WithTimeout(ctx, timeout)
-	conn, err := m.dialer.connect(limited, address, nil)
+	conn, err := m.dialer.connect(limited, address, parameters{"application_name": servers.LeaderCheckName})
 	defer cancel()
 	if err != nil {
 		return

@@ -1,11 +1,15 @@
 package lagwatch
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -213,4 +217,34 @@ func TestForeignNode(t *testing.T) {
 	}
 	must(t, ours.Leader().Stop(pgcluster.Fast))
 	w.awaitStates("no leader: foreign down usable")
+}
+
+func TestRivalIsFollowedOnceAnotherProxyUsesIt(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
+	nodes := c.Nodes()
+	old := dialNode(t, nodes[0])
+	exec(t, old, "CREATE ROLE tenant LOGIN")
+	must(t, c.WaitStreaming(soon(t)))
+	must(t, nodes[2].Promote(soon(t)))
+	exec(t, old, "CREATE TABLE later ()")
+	connectAsProxy := func(user string) {
+		config, err := pgx.ParseConfig(nodes[2].URL("postgres"))
+		must(t, err)
+		config.User, config.RuntimeParams["application_name"] = user, servers.LeaderCheckName
+		conn, err := pgx.ConnectConfig(soon(t), config)
+		must(t, err)
+		t.Cleanup(func() { conn.Close(context.Background()) })
+	}
+	connectAsProxy("tenant")
+	w := startWatcher(t, fastOptions, nodes...)
+	before := w.awaitView("it knows both primaries", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[2].State == topology.Superseded })
+	v := w.awaitView("the rival is sampled again", Need{Node: -1}, func(v *topology.View) bool {
+		return v.Nodes[2].Sampled.Since(before.Nodes[2].Sampled) > 5*fastOptions.Interval
+	})
+	if v.Leader == 2 {
+		t.Fatal("another role's connection counts as a proxy")
+	}
+	connectAsProxy("postgres")
+	w.awaitView("the rival leads", Need{Node: -1}, func(v *topology.View) bool { return v.Leader == 2 })
 }

@@ -217,6 +217,9 @@ func (n *nodeMonitor) connectAndSample(ctx context.Context) (lived time.Duration
 		if err := n.refreshUpstreamReport(l, &s); err != nil {
 			return 0, err
 		}
+		if err := n.checkLeadsForPeer(l, &s); err != nil {
+			return 0, err
+		}
 		if err := n.checkDatabases(l, &s, &databases); err != nil {
 			return 0, err
 		}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -174,4 +176,22 @@ func (n *nodeMonitor) isClientBackend(identifier string) bool {
 	pid, err := strconv.ParseUint(text, 10, 32)
 	owns := n.w.ownsBackend.Load()
 	return err == nil && owns != nil && (*owns)(n.server, uint32(pid))
+}
+
+// leadsForPeerQuery returns a row if a proxy with the same role uses the server as its leader.
+const leadsForPeerQuery = `SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE application_name = '` + servers.LeaderCheckName + `'
+ AND usesysid = (SELECT usesysid FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())) LIMIT 1`
+
+// checkLeadsForPeer runs leadsForPeerQuery on a rival, and stores the result in s.
+func (n *nodeMonitor) checkLeadsForPeer(l *monitorConn, s *sample) error {
+	v := n.w.board.View()
+	if s.leadsForPeer = false; !s.leader || v.Nodes[n.id].State != topology.Superseded || s.position.Timeline <= v.TimelineNumber(v.History.Timeline) {
+		return nil
+	}
+	row, err := l.queryRow(leadsForPeerQuery)
+	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
+		return nil // the next health check will detect any wider problem
+	}
+	s.leadsForPeer = row != nil
+	return err
 }

@@ -113,6 +113,8 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	switch {
 	case b.ruling != nil:
 		return leader.up && b.ruling.Timeline <= leader.position.Timeline
+	case rival.leadsForPeer: // that proxy cannot return to an older timeline, and all must write to one server
+		return false
 	case slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { // a follower still receives its WAL
 		return r.streamsTimeline(v, leader.position.Timeline) && r.received > leader.received && rival.begun.Since(r.receivedAt) < restartGrace
 	}):

@@ -37,6 +37,8 @@ type sample struct {
 	snapshot topology.Snapshot
 	peers    peerCount
 
+	leadsForPeer bool // another proxy uses this rival as its leader
+
 	// the LSN at which a leader was promoted; queried only if its timeline history is unavailable,
 	// and 0 if unknown
 	promotedAt lsn.LSN
