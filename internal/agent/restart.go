@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
-	"slices"
-	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
@@ -15,7 +12,7 @@ import (
 
 // checkRestart fails if the agent is known to be unable to start its server again. No check short of a start proves the opposite.
 func (a *agent) checkRestart(ctx context.Context, s *state) error {
-	if name, _ := os.ReadFile("/proc/1/comm"); isOnlyCommandOfInit(s.server.pid, strings.TrimSpace(string(name)), pgproc.ListChildren(1)) {
+	if pgproc.EndsContainer(s.server.pid) {
 		return errors.New("the container and its agent would end when the server stops" + containerAdvice)
 	}
 	if len(a.StartCommand) > 0 {
@@ -35,11 +32,6 @@ func (a *agent) checkRestart(ctx context.Context, s *state) error {
 }
 
 const containerAdvice = `: see "Containers" in docs/agent.md`
-
-// isOnlyCommandOfInit reports whether process 1, with the given name and children, has started the process pid, and exits with it.
-func isOnlyCommandOfInit(pid int, name string, children []int) bool {
-	return slices.Contains([]string{"tini", "tini-static", "docker-init", "dumb-init"}, name) && len(children) > 0 && children[0] == pid
-}
 
 // hbaProblemQuery skips a rule that has both a type and an error, such as hostssl without ssl, which PostgreSQL accepts.
 // The column file_name exists from PostgreSQL 16 on.

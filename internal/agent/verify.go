@@ -292,6 +292,8 @@ func (a *agent) checkNoHiddenServer(unreachable error) (err error) {
 		err = fmt.Errorf("a server runs in %s, but postmaster.pid does not name it: run the agent in its PID namespace", a.Data)
 	case unreachable != nil && pid != s.lastPID && isLockFileFromThisBoot(a.Data):
 		err = fmt.Errorf("a server that the agent cannot see may be running in %s: run the agent in its PID namespace, or delete postmaster.pid if it has ended: %w", a.Data, unreachable)
+	case rejoiner.CheckNoHiddenServer(a.Data) != nil:
+		err = fmt.Errorf("a server that the agent cannot see has files open in %s: run the agent in its PID namespace", a.Data)
 	default:
 		return nil
 	}

@@ -67,3 +67,14 @@ func StopArchiver(postmaster int) int {
 	}
 	return pid
 }
+
+// EndsContainer reports whether the exit of a process is known to end all others in this PID namespace.
+func EndsContainer(pid int) bool {
+	name, _ := os.ReadFile("/proc/1/comm") // empty if this user may not see that process
+	return pid == 1 || isOnlyCommandOfInit(pid, strings.TrimSpace(string(name)), ListChildren(1))
+}
+
+// isOnlyCommandOfInit reports whether process 1, with the given name and children, has started the process pid, and exits with it.
+func isOnlyCommandOfInit(pid int, name string, children []int) bool {
+	return slices.Contains([]string{"tini", "tini-static", "docker-init", "dumb-init"}, name) && len(children) > 0 && children[0] == pid
+}

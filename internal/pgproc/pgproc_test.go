@@ -49,3 +49,20 @@ func TestFindAuxiliary(t *testing.T) {
 		}
 	}
 }
+
+func TestInitThatEndsWithTheServer(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		children []int
+		want     bool
+	}{
+		{"docker-init", []int{7, 9}, true},
+		{"tini", []int{5, 7}, false}, // its command outlasts the server, which pg_ctl has left to it
+		{"pause", []int{7}, false},
+		{"tini", nil, false},
+	} {
+		if isOnlyCommandOfInit(7, c.name, c.children) != c.want {
+			t.Errorf("%+v", c)
+		}
+	}
+}

@@ -1,7 +1,6 @@
 package rejoin
 
 import (
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -17,31 +16,40 @@ import (
 // another container looks as if it had crashed.
 
 var (
-	errHiddenServer = errors.New("a server in another container or PID namespace is using the data directory: stop it first")
-	errProcessOne   = errors.New("the server is process 1, so its stop would end this command: stop the container, and run the command in another one with the same volumes")
+	errHiddenServer  = errors.New("a server in another container or PID namespace is using the data directory: stop it first")
+	errEndsContainer = errors.New("the server's stop would end its container and this command: stop the container, and run the command in another one with the same volumes")
 )
 
 // serverExitLimit is how long the processes of a killed server may take to close their files.
-const serverExitLimit = time.Second
+const serverExitLimit = 300 * time.Millisecond
 
-// checkNoHiddenServer fails if a server that this process cannot signal runs in the data directory.
-func (h *localServer) checkNoHiddenServer(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, serverExitLimit)
-	defer cancel()
-	if !waitFor(ctx, func() bool { return !h.hasHiddenServer() }) {
-		return errHiddenServer
+// CheckNoHiddenServer fails if a server that this process cannot signal is seen to run in the data directory.
+func CheckNoHiddenServer(data string) error {
+	h := &localServer{data: data}
+	if !h.seesHiddenServer() {
+		return nil
 	}
-	return nil
+	if time.Sleep(serverExitLimit); !h.seesHiddenServer() {
+		return nil
+	}
+	return errHiddenServer
 }
 
-func (h *localServer) hasHiddenServer() bool {
-	if _, err := os.Stat(h.path("postmaster.pid")); err != nil || h.isRunning() {
-		return false
+// seesHiddenServer looks several times, because a WAL receiver has no file open between two segments.
+func (h *localServer) seesHiddenServer() bool {
+	for range 4 {
+		if _, err := os.Stat(h.path("postmaster.pid")); err != nil || h.isRunning() {
+			return false
+		}
+		if processes := h.listServerProcesses(); len(processes) > 0 { // those in this namespace have outlived their postmaster
+			return slices.ContainsFunc(processes, isInOtherPIDNamespace)
+		}
+		if hasHiddenWriter(h.path("global")) || hasHiddenWriter(h.path("pg_wal")) {
+			return true
+		}
+		time.Sleep(5 * time.Millisecond)
 	}
-	if processes := h.listServerProcesses(); len(processes) > 0 { // those in this namespace have outlived their postmaster
-		return slices.ContainsFunc(processes, isInOtherPIDNamespace)
-	}
-	return hasFileOpenForWriting(h.path("global")) || hasFileOpenForWriting(h.path("pg_wal"))
+	return false
 }
 
 func isInOtherPIDNamespace(pid int) bool {
@@ -50,7 +58,7 @@ func isInOtherPIDNamespace(pid int) bool {
 	return err == nil && other != own
 }
 
-// serverFileName matches relation files and WAL segments. A restore_command that has outlived its server writes neither.
+// serverFileName matches relation files and WAL segments.
 var serverFileName = regexp.MustCompile(`^[0-9A-F]+$`)
 
 // showsOpenFiles reports whether dir is on a file system that refuses a read lease only for a file that is open for
@@ -61,8 +69,8 @@ func showsOpenFiles(dir string) bool {
 	return unix.Statfs(dir, &fs) == nil && slices.Contains(local, uint32(fs.Type))
 }
 
-// hasFileOpenForWriting reports whether any process on this host is known to have one of a server's files in dir open for writing.
-func hasFileOpenForWriting(dir string) bool {
+// hasHiddenWriter reports whether a process outside this PID namespace is known to have one of a server's files in dir open for writing.
+func hasHiddenWriter(dir string) bool {
 	if !showsOpenFiles(dir) {
 		return false
 	}
@@ -77,6 +85,22 @@ func hasFileOpenForWriting(dir string) bool {
 		}
 		defer f.Close() // this ends the lease
 		_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_RDLCK)
-		return errors.Is(err, unix.EAGAIN)
+		return errors.Is(err, unix.EAGAIN) && !isOpenInThisNamespace(f)
+	})
+}
+
+// isOpenInThisNamespace reports whether another process in this PID namespace has the file open. Before PostgreSQL 16, a
+// program that the server runs inherits its files, and can outlive it.
+func isOpenInThisNamespace(f *os.File) bool {
+	file, err := f.Stat()
+	return err == nil && slices.ContainsFunc(listProcesses(), func(pid int) bool {
+		descriptors, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/fd/*") // the pattern is valid
+		return pid != os.Getpid() && !isInOtherPIDNamespace(pid) && slices.ContainsFunc(descriptors, func(path string) bool {
+			if target, _ := os.Readlink(path); filepath.Base(target) != file.Name() { // Stat could hang on a network file system
+				return false
+			}
+			other, err := os.Stat(path)
+			return err == nil && os.SameFile(file, other)
+		})
 	})
 }

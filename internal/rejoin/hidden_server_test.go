@@ -3,6 +3,7 @@ package rejoin
 import (
 	"errors"
 	"os"
+	"os/exec"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
@@ -27,7 +28,12 @@ func TestServerInAnotherContainerIsLeftAlone(t *testing.T) {
 	}
 	mustValue(os.Stat(s.path("postmaster.pid")))
 
-	must(t, open.Close())
+	// A program that a crashed server had started is no server.
+	program := exec.Command("sleep", "600")
+	program.ExtraFiles = []*os.File{open}
+	must(t, errors.Join(program.Start(), open.Close()))
+	defer program.Wait()
+	defer program.Process.Kill()
 	must(t, r.Follow(soon(t), ""))
 	s.checkFollows()
 }

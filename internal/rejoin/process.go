@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -163,13 +164,18 @@ func (h *localServer) killOrphans(ctx context.Context) error {
 }
 
 // listServerProcesses returns the PostgreSQL processes that are known to run in the data directory.
-func (h *localServer) listServerProcesses() (all []int) {
-	processes, _ := os.ReadDir("/proc") // without /proc, PostgreSQL's own check remains
-	for _, p := range processes {
-		if pid, err := strconv.Atoi(p.Name()); err == nil {
-			if yes, _ := checkServerProcess(pid, h.data); yes {
-				all = append(all, pid)
-			}
+func (h *localServer) listServerProcesses() []int {
+	return slices.DeleteFunc(listProcesses(), func(pid int) bool {
+		yes, _ := checkServerProcess(pid, h.data)
+		return !yes
+	})
+}
+
+func listProcesses() (all []int) {
+	entries, _ := os.ReadDir("/proc") // without /proc, PostgreSQL's own check remains
+	for _, e := range entries {
+		if pid, err := strconv.Atoi(e.Name()); err == nil {
+			all = append(all, pid)
 		}
 	}
 	return all

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
 // Rejoin holds the options for turning a former leader, or a follower that has diverged or fallen
@@ -247,8 +248,8 @@ func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) erro
 	if err != nil {
 		return err
 	}
-	if h.postmasterPID() == 1 {
-		return errProcessOne
+	if pgproc.EndsContainer(h.postmasterPID()) {
+		return errEndsContainer
 	}
 	info, err := parseLeaderConninfo(r.Source)
 	if err != nil {

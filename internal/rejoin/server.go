@@ -41,7 +41,7 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := h.checkNoHiddenServer(ctx); err != nil {
+	if err := CheckNoHiddenServer(h.data); err != nil {
 		return nil, err
 	}
 	if err := h.removeStaleLockFiles(); err != nil {
