@@ -390,8 +390,11 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		}, false},
 		"it was not checked":     {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address} }, true},
 		"its first check failed": {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address, Failed: "refused"} }, true},
-		"it never answered": {func(in *Input, leader *Node) {
+		"it never answered, but has a follower": {func(in *Input, leader *Node) {
 			*leader, in.Sights[0].Silent = Node{Address: leader.Address, Failed: "refused"}, time.Minute
+		}, true},
+		"it never answered": {func(in *Input, leader *Node) {
+			*leader, in.Sights[0].Silent, in.Nodes[1].Streaming = Node{Address: leader.Address, Failed: "refused"}, time.Minute, false
 		}, false},
 	} {
 		in := newAgentInput()
