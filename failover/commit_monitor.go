@@ -129,7 +129,7 @@ type CommitMonitor struct {
 	checker *commitChecker
 }
 
-// StartCommitMonitor starts a CommitMonitor. It uses the login, the database and the timeout in o.
+// StartCommitMonitor starts a CommitMonitor. It uses the login, the database, the timeout and Observed in o.
 // The function leader returns the leader's address, or "" while there is none.
 func StartCommitMonitor(o Options, leader func() string) *CommitMonitor {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -182,8 +182,12 @@ func (m *CommitMonitor) checkWhileLeader(ctx context.Context, address string, ti
 		m.address, m.checker = address, &commitChecker{tracker: commitTracker{timeout: timeout}}
 	}
 	m.mu.Unlock()
+	var extra parameters
+	if observed := m.dialer.o.Observed; observed != nil && observed(address).HadEveryCommit {
+		extra = parameters{"application_name": servers.SuccessorName}
+	}
 	limited, cancel := context.WithTimeout(ctx, timeout)
-	conn, err := m.dialer.connect(limited, address, parameters{"application_name": servers.LeaderCheckName})
+	conn, err := m.dialer.connect(limited, address, extra)
 	defer cancel()
 	if err != nil {
 		return

@@ -231,7 +231,7 @@ func TestRivalIsFollowedOnceAnotherProxyUsesIt(t *testing.T) {
 	connectAsProxy := func(user string) {
 		config, err := pgx.ParseConfig(nodes[2].URL("postgres"))
 		must(t, err)
-		config.User, config.RuntimeParams["application_name"] = user, servers.LeaderCheckName
+		config.User, config.RuntimeParams["application_name"] = user, servers.SuccessorName
 		conn, err := pgx.ConnectConfig(soon(t), config)
 		must(t, err)
 		t.Cleanup(func() { conn.Close(context.Background()) })

@@ -178,8 +178,8 @@ func (n *nodeMonitor) isClientBackend(identifier string) bool {
 	return err == nil && owns != nil && (*owns)(n.server, uint32(pid))
 }
 
-// leadsForPeerQuery returns a row if a proxy with the same role uses the server as its leader.
-const leadsForPeerQuery = `SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE application_name = '` + servers.LeaderCheckName + `'
+// leadsForPeerQuery returns a row if a proxy with the same role has moved to the server because it had every commit.
+const leadsForPeerQuery = `SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE application_name = '` + servers.SuccessorName + `'
  AND usesysid = (SELECT usesysid FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())) LIMIT 1`
 
 // checkLeadsForPeer runs leadsForPeerQuery on a rival, and stores the result in s.

@@ -23,12 +23,18 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
 	}
 	leader, hasRival := b.findIncumbent(v), false
+	if rival := b.findRivalOfUnseenLeader(v); leader == nil && rival != nil {
+		b.contested, b.rivalTimeline = true, rival.position.Timeline
+		return
+	}
 	for i := range b.nodes {
 		r := &b.nodes[i]
 		if leader == nil || !r.up || !r.leader || r.system != v.System || r.position.Timeline <= leader.position.Timeline {
 			continue
 		}
 		if !b.isLeaderKept(v, leader, r) {
+			lastCommit := lsn.Position{Timeline: leader.position.Timeline, LSN: leader.commits}
+			r.hadEveryCommit = r.leadsForPeer || leader.up && b.describePrimary(v, r).History.Contains(lastCommit)
 			leader, r.highestTimeline = nil, max(r.highestTimeline, r.position.Timeline)
 			break
 		}
@@ -55,6 +61,22 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
 		}
 	}
+}
+
+// findRivalOfUnseenLeader applies to a proxy that has just started. It returns a primary with a newer timeline and no
+// follower, if a node that is down may still lead the remembered timeline, because a follower streams that one.
+func (b *viewBuilder) findRivalOfUnseenLeader(v *topology.View) *nodeRecord {
+	remembered := b.initialTimeline.Number
+	if v.History.Timeline != 0 || b.ruling != nil || b.initialTimeline.System != v.System || b.highestTimeline > remembered ||
+		!b.hasStreamingFollowerOn(v, remembered) || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed }) {
+		return nil
+	}
+	for i := range b.nodes {
+		if r := &b.nodes[i]; r.up && r.leader && r.belongsToCluster(v) && r.position.Timeline > remembered && !r.leadsForPeer && !b.hasStreamingFollowerOn(v, r.position.Timeline) {
+			return r
+		}
+	}
+	return nil
 }
 
 // isStrayFollower reports whether a follower's newer timeline is no sign of a new leader, because it appeared
@@ -113,7 +135,7 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	switch {
 	case b.ruling != nil:
 		return leader.up && b.ruling.Timeline <= leader.position.Timeline
-	case rival.leadsForPeer: // that proxy cannot return to an older timeline, and all must write to one server
+	case rival.leadsForPeer: // any commit that it lacks is later than its promotion, and that proxy cannot move back
 		return false
 	case slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { // a follower still receives its WAL
 		return r.streamsTimeline(v, leader.position.Timeline) && r.received > leader.received && rival.begun.Since(r.receivedAt) < restartGrace

@@ -38,11 +38,17 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.builder.nodes[1].upstream.host = "n2"
 	c.sampleLeader(2, 2, 9000, 300)
 	c.expectView("leader 2: down diverged usable")
+	if c.board.View().Nodes[2].HadEveryCommit {
+		t.Error("other proxies would follow to a server that lacks commits")
+	}
 
 	c = newHealthyFakeCluster(t)
 	c.sampleLeader(2, 2, 9000, 500)
 	c.sampleLeader(0, 1, 500)
 	c.expectView("leader 2: superseded usable usable")
+	if !c.board.View().Nodes[2].HadEveryCommit {
+		t.Error("other proxies would not follow")
+	}
 }
 
 func TestLeaderIsSampledAgainBeforeARivalReplacesIt(t *testing.T) {
@@ -327,6 +333,23 @@ func TestRestartedProxyDoesNotMoveToARival(t *testing.T) {
 	c.expectView("no leader: superseded superseded")
 	c.failNode(1)
 	c.expectView("leader 0: usable down")
+}
+
+func TestRestartedProxyWaitsForALeaderThatHasAFollower(t *testing.T) {
+	for streams, want := range map[bool]int{true: topology.NoLeader, false: 2} {
+		c := newFakeCluster(t, 3, lagLimits{})
+		c.builder.initialTimeline = Timeline{ourSystem, 1}
+		c.failNode(0)
+		c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: streams, hasWALSource: streams})
+		c.sampleLeader(2, 2, 9000, 300)
+		if v := c.board.View(); v.Leader != want || v.Nodes[2].HadEveryCommit {
+			t.Fatalf("streaming %v: %+v", streams, v)
+		}
+		if c.sampleLeader(0, 1, 500); streams {
+			c.sampleFollower(1, 1, 500)
+			c.expectView("leader 0: usable usable superseded")
+		}
+	}
 }
 
 func TestFollowerWithATimelineOfItsOwnServesNoReads(t *testing.T) {

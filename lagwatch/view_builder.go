@@ -37,7 +37,7 @@ type sample struct {
 	snapshot topology.Snapshot
 	peers    peerCount
 
-	leadsForPeer bool // another proxy uses this rival as its leader
+	leadsForPeer bool // another proxy has found that this rival had every commit, and uses it as its leader
 
 	// the LSN at which a leader was promoted; queried only if its timeline history is unavailable,
 	// and 0 if unknown
@@ -73,6 +73,7 @@ type nodeRecord struct {
 	receivedAt       topology.Instant // when a sample last found a higher receive LSN
 	ownTimeline      uint32           // the first timeline on which it has accepted writes without being the leader, until it has rejoined
 	wasFollower      bool             // the node has been seen as a follower
+	hadEveryCommit   bool             // see topology.Node.HadEveryCommit
 	outlived         bool             // the leader was sampled while the node was its rival
 	stray            bool             // see isStrayFollower
 	doubt            doubt
@@ -198,7 +199,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	if s.received > r.received {
 		r.receivedAt = s.begun
 	}
-	r.outlived = r.outlived && s.leader
+	r.outlived, r.hadEveryCommit = r.outlived && s.leader, r.hadEveryCommit && s.leader && s.position.Timeline == r.position.Timeline
 	if !s.leader {
 		// Without a WAL receiver, a former leader may report the timeline of its last checkpoint.
 		r.lostLedTimeline = s.position.Timeline < r.ledTimeline && (s.timelineFromReceiver || v.NumberedHistory().Contains(s.position))
@@ -488,6 +489,7 @@ func (b *viewBuilder) updateNodeStates(v *topology.View) {
 		n := &v.Nodes[i]
 		n.State, n.Detail = b.computeNodeState(v, i)
 		n.WasAhead = b.nodes[i].doubt.wasAhead && !b.nodes[i].leader
+		n.HadEveryCommit = b.nodes[i].hadEveryCommit
 		if b.nodes[i].moved && (n.State == topology.Foreign || n.State == topology.Superseded || n.State == topology.Diverged) {
 			n.Detail = "the address has moved to another server: " + n.Detail
 		}

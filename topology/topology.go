@@ -118,6 +118,8 @@ type Node struct {
 	Regressed bool
 	// WasAhead is set on a follower that had more of the leader's timeline than the leader, until it is rebuilt.
 	WasAhead bool
+	// HadEveryCommit is set on a primary that has replaced a running leader, because it had all of that one's commits.
+	HadEveryCommit bool
 
 	// Silent is set for a Down node that neither responds nor refuses connections, and is the
 	// instant at which this began. Existing connections to such a node may hang indefinitely. It is

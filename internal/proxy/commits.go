@@ -13,6 +13,7 @@ func (p *Proxy) startCommitMonitor(c config.Config) {
 	o := failover.Options{
 		Settings: failover.Settings{Timeout: c.Failover.Timeout},
 		User:     c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: p.currentConfig().serverTLS,
+		Observed: p.findObservedNode,
 	}
 	p.commitMonitor.Store(failover.StartCommitMonitor(o, p.currentLeaderAddress))
 }

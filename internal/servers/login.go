@@ -21,8 +21,9 @@ import (
 // That connection has a WAL sender but is not a standby.
 const StreamName = "lsnproxy-stream"
 
-// LeaderCheckName is the application_name of the connection that a proxy without an election keeps only to its leader.
-const LeaderCheckName = "lsnproxy-failover leader"
+// SuccessorName is the application_name with which a proxy without an election tells the others that it has left a
+// running leader for this server, which had every commit.
+const SuccessorName = "lsnproxy-failover successor"
 
 // Login holds the role, credentials and options for logging in to a server.
 type Login struct {
