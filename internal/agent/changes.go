@@ -81,7 +81,7 @@ func findLastWrite(data string) (last time.Time) {
 		entries, _ := os.ReadDir(filepath.Join(data, dir)) // findLastChange reports a missing one
 		for _, e := range entries {
 			var st syscall.Stat_t
-			if syscall.Stat(filepath.Join(data, dir, e.Name()), &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFREG {
+			if !isRestoreOutput(dir, e.Name()) && syscall.Stat(filepath.Join(data, dir, e.Name()), &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFREG {
 				last = laterChange(last, &st)
 			}
 		}
@@ -97,9 +97,26 @@ func findLastChange(data string) (last time.Time, complete bool) {
 		if syscall.Stat(filepath.Join(data, dir), &st) != nil {
 			return last, false
 		}
-		last = laterChange(last, &st)
+		if dir != "pg_wal" || !hasRestoreOutputSince(data, time.Unix(st.Ctim.Unix())) {
+			last = laterChange(last, &st)
+		}
 	}
 	return last, true
+}
+
+// isRestoreOutput reports whether the file is one that restore_command writes. That command can outlive the
+// server, whose next start deletes the file.
+func isRestoreOutput(dir, name string) bool {
+	return dir == "pg_wal" && (strings.HasPrefix(name, "RECOVERYXLOG") || strings.HasPrefix(name, "RECOVERYHISTORY"))
+}
+
+// hasRestoreOutputSince reports whether restore_command may have caused a change of pg_wal at the given time.
+func hasRestoreOutputSince(data string, at time.Time) bool {
+	entries, _ := os.ReadDir(filepath.Join(data, "pg_wal")) // the change then counts
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		var st syscall.Stat_t
+		return isRestoreOutput("pg_wal", e.Name()) && syscall.Stat(filepath.Join(data, "pg_wal", e.Name()), &st) == nil && !laterChange(time.Time{}, &st).Before(at)
+	})
 }
 
 // laterChange returns the later of last and a file's change time. It ignores a time in the future, which is

@@ -10,11 +10,14 @@ import (
 
 func TestChangesOutsideBaseAreNoticed(t *testing.T) {
 	remove := func(name string) func() error { return func() error { return os.RemoveAll(name) } }
+	create := func(name string) func() error { return func() error { return os.WriteFile(name, nil, 0o600) } }
 	for name, c := range map[string]struct {
 		change  func() error
 		noticed bool
 	}{
 		"nothing":                      {func() error { return nil }, false},
+		"a restore_command's output":   {create("data/pg_wal/RECOVERYXLOG"), false},
+		"a WAL segment":                {create("data/pg_wal/000000010000000000000001"), true},
 		"another version's table":      {remove("space/PG_14_1/5/1"), false},
 		"a table in a tablespace":      {remove("space/PG_15_1/5/1"), true},
 		"a database in a tablespace":   {remove("space/PG_15_1/5"), true},
@@ -47,6 +50,7 @@ func TestChangesOutsideBaseAreNoticed(t *testing.T) {
 				t.Fatal("nothing has changed yet")
 			}
 			must(t, c.change())
+			r.lastWrite = findLastWrite(r.Data)
 			if got := r.detectTampering(); got != c.noticed {
 				t.Errorf("noticed: %t", got)
 			}
