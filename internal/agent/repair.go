@@ -335,10 +335,8 @@ func (r *repairer) start(ctx context.Context, _ string) error {
 	if len(r.StartCommand) == 0 {
 		return r.newRejoin("").Start(ctx, "")
 	}
-	if interrupted, err := r.newRejoin("").Interrupted(ctx); err != nil {
+	if err := rejoiner.PrepareStart(ctx, r.newRejoin("")); err != nil {
 		return err
-	} else if interrupted {
-		return rejoiner.ErrInterrupted
 	}
 	cmd := exec.CommandContext(ctx, r.StartCommand[0], r.StartCommand[1:]...)
 	cmd.WaitDelay = time.Second // the server may inherit the output pipe

@@ -21,7 +21,7 @@ func TestServerInAnotherContainerIsLeftAlone(t *testing.T) {
 	if !showsOpenFiles(s.path("global")) {
 		t.Skip("this file system does not show open files")
 	}
-	for _, err := range []error{r.Run(soon(t)), r.Start(soon(t), "")} {
+	for _, err := range []error{r.Run(soon(t)), r.Start(soon(t), ""), PrepareStart(soon(t), r), h.checkStillStopped()} {
 		if !errors.Is(err, errHiddenServer) {
 			t.Errorf("beside a running server: %v", err)
 		}
@@ -34,6 +34,10 @@ func TestServerInAnotherContainerIsLeftAlone(t *testing.T) {
 	must(t, errors.Join(program.Start(), open.Close()))
 	defer program.Wait()
 	defer program.Process.Kill()
+	must(t, PrepareStart(soon(t), r))
+	if _, err := os.Stat(s.path("postmaster.pid")); err == nil {
+		t.Error("postmaster.pid still names another process")
+	}
 	must(t, r.Follow(soon(t), ""))
 	s.checkFollows()
 }

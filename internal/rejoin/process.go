@@ -38,7 +38,7 @@ func (h *localServer) checkStillStopped() error {
 	if h.postmasterPID() != 0 {
 		return errStarted
 	}
-	return nil
+	return CheckNoHiddenServer(h.data)
 }
 
 // isServerProcess reports whether a process may be a PostgreSQL server of the given data directory.

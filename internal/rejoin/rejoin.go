@@ -142,10 +142,8 @@ var ErrInterrupted = errors.New("an earlier rejoin was interrupted, so the serve
 // standby.signal. It returns [ErrInterrupted] if [Rejoin.Interrupted] is true.
 func (r *Rejoin) Start(ctx context.Context, options string) error {
 	return r.withLock(func() error {
-		if interrupted, err := r.Interrupted(ctx); err != nil {
+		if err := r.checkNotInterrupted(ctx); err != nil {
 			return err
-		} else if interrupted {
-			return ErrInterrupted
 		}
 		h, err := r.findServer(ctx)
 		if err != nil {
@@ -156,6 +154,25 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 		}
 		return h.startServer(ctx, options)
 	})
+}
+
+// PrepareStart cleans up as [Rejoin.Start] does, for a caller that starts the server in another way.
+func PrepareStart(ctx context.Context, r *Rejoin) error {
+	return r.withLock(func() error {
+		err := r.checkNotInterrupted(ctx)
+		if err == nil {
+			_, err = r.cleanUpDataDir()
+		}
+		return err
+	})
+}
+
+func (r *Rejoin) checkNotInterrupted(ctx context.Context) error {
+	interrupted, err := r.Interrupted(ctx)
+	if err == nil && interrupted {
+		return ErrInterrupted
+	}
+	return err
 }
 
 // Interrupted reports whether an unfinished rewind or base backup forbids starting the server. It

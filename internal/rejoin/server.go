@@ -37,6 +37,16 @@ type localServer struct {
 // findServer locates the server's data directory and configuration, and cleans up after a crash of
 // the server or of an earlier rejoin.
 func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
+	h, err := r.cleanUpDataDir()
+	if err != nil {
+		return nil, err
+	}
+	h.inheritEnvironment()
+	return h, h.findConfig(ctx)
+}
+
+// cleanUpDataDir is the part of findServer that runs no program.
+func (r *Rejoin) cleanUpDataDir() (*localServer, error) {
 	h, err := r.findDataDir()
 	if err != nil {
 		return nil, err
@@ -47,7 +57,6 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if err := h.removeStaleLockFiles(); err != nil {
 		return nil, err
 	}
-	h.inheritEnvironment()
 	if h.interruptedRewind, err = h.isInterrupted(); err != nil {
 		return nil, err
 	}
@@ -56,7 +65,7 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 			return nil, err
 		}
 	}
-	return h, h.findConfig(ctx)
+	return h, nil
 }
 
 // locateServer is like findServer, but changes nothing.
