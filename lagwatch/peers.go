@@ -185,7 +185,8 @@ const leadsForPeerQuery = `SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) W
 // checkLeadsForPeer runs leadsForPeerQuery on a rival, and stores the result in s.
 func (n *nodeMonitor) checkLeadsForPeer(l *monitorConn, s *sample) error {
 	v := n.w.board.View()
-	if s.leadsForPeer = false; !s.leader || v.Nodes[n.id].State != topology.Superseded || s.position.Timeline <= v.TimelineNumber(v.History.Timeline) {
+	mayBeRival := v.History.Timeline == 0 || v.Nodes[n.id].State == topology.Superseded // a proxy must know before its first write
+	if s.leadsForPeer = false; !s.leader || !mayBeRival || s.position.Timeline <= max(1, v.TimelineNumber(v.History.Timeline)) {
 		return nil
 	}
 	row, err := l.queryRow(leadsForPeerQuery)

@@ -34,7 +34,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		}
 		if !b.isLeaderKept(v, leader, r) {
 			lastCommit := lsn.Position{Timeline: leader.position.Timeline, LSN: leader.commits}
-			r.hadEveryCommit = r.leadsForPeer || leader.up && b.describePrimary(v, r).History.Contains(lastCommit)
+			r.hadEveryCommit = r.leadsForPeer || leader.up && leader.begun > r.primarySince && b.describePrimary(v, r).History.Contains(lastCommit)
 			leader, r.highestTimeline = nil, max(r.highestTimeline, r.position.Timeline)
 			break
 		}
@@ -67,8 +67,11 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 // follower, if a node that is down may still lead the remembered timeline, because a follower streams that one.
 func (b *viewBuilder) findRivalOfUnseenLeader(v *topology.View) *nodeRecord {
 	remembered := b.initialTimeline.Number
+	followsUnseenNode := func(r nodeRecord) bool {
+		return r.streamsTimeline(v, remembered) && !b.hasUpstream(v, &r, func(upstream *nodeRecord) bool { return upstream.up })
+	}
 	if v.History.Timeline != 0 || b.ruling != nil || b.initialTimeline.System != v.System || b.highestTimeline > remembered ||
-		!b.hasStreamingFollowerOn(v, remembered) || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed }) {
+		!slices.ContainsFunc(b.nodes, followsUnseenNode) || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed }) {
 		return nil
 	}
 	for i := range b.nodes {
@@ -199,11 +202,17 @@ func (b *viewBuilder) hasFollowerBehind(v *topology.View, leader *nodeRecord) bo
 // leader may then be cut off only from this proxy. The follower may know it under another name.
 func (b *viewBuilder) isLeaderFollowed(v *topology.View, leader *nodeRecord) bool {
 	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
-		for id := range b.nodes {
-			if b.nodes[id].canonicalID != leader.canonicalID && r.upstream.isFrom(&v.Nodes[id]) {
-				return false
-			}
-		}
-		return r.upstream.host != "" && r.streamsTimeline(v, leader.position.Timeline)
+		return r.upstream.host != "" && r.streamsTimeline(v, leader.position.Timeline) &&
+			!b.hasUpstream(v, &r, func(upstream *nodeRecord) bool { return upstream.canonicalID != leader.canonicalID })
 	})
+}
+
+// hasUpstream reports whether the follower is known to stream from a node that matches.
+func (b *viewBuilder) hasUpstream(v *topology.View, follower *nodeRecord, matches func(*nodeRecord) bool) bool {
+	for id := range b.nodes {
+		if matches(&b.nodes[id]) && follower.upstream.isFrom(&v.Nodes[id]) {
+			return true
+		}
+	}
+	return false
 }

@@ -72,6 +72,9 @@ func TestRivalReplacesAnUnsampledLeaderIfItHasTheAcknowledgedCommits(t *testing.
 		c.now += topology.Instant(restartGrace)
 		c.sampleLeader(2, 2, 9000, 600)
 		c.expectView(want)
+		if c.board.View().Nodes[2].HadEveryCommit {
+			t.Error("other proxies would follow, although this one does not know their commits")
+		}
 	}
 }
 
@@ -348,6 +351,22 @@ func TestRestartedProxyWaitsForALeaderThatHasAFollower(t *testing.T) {
 		if c.sampleLeader(0, 1, 500); streams {
 			c.sampleFollower(1, 1, 500)
 			c.expectView("leader 0: usable usable superseded")
+		}
+	}
+}
+
+func TestRestartedProxyDoesNotWaitForACascade(t *testing.T) {
+	for upstream, want := range map[string]int{"n0": topology.NoLeader, "n1": 2} {
+		c := newFakeCluster(t, 4, lagLimits{})
+		c.builder.initialTimeline = Timeline{ourSystem, 1}
+		c.failNode(0)
+		s := sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500}
+		c.applySample(1, s)
+		s.timelineFromReceiver, s.hasWALSource, s.upstream = true, true, upstreamReport{host: upstream, port: "5432"}
+		c.applySample(3, s)
+		c.sampleLeader(2, 2, 9000, 500)
+		if got := c.board.View().Leader; got != want {
+			t.Errorf("a follower streams from %s: leader %d, want %d", upstream, got, want)
 		}
 	}
 }
