@@ -5,6 +5,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -81,7 +82,7 @@ func findLastWrite(data string) (last time.Time) {
 		entries, _ := os.ReadDir(filepath.Join(data, dir)) // findLastChange reports a missing one
 		for _, e := range entries {
 			var st syscall.Stat_t
-			if !isRestoreOutput(dir, e.Name()) && syscall.Stat(filepath.Join(data, dir, e.Name()), &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFREG {
+			if (dir != "pg_wal" || walFileName.MatchString(e.Name())) && syscall.Stat(filepath.Join(data, dir, e.Name()), &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFREG {
 				last = laterChange(last, &st)
 			}
 		}
@@ -89,7 +90,7 @@ func findLastWrite(data string) (last time.Time) {
 	return last
 }
 
-// findLastChange returns when a file was last created, renamed or deleted in the server's directories.
+// findLastChange returns when a file was last created, renamed or deleted in the server's directories, except in pg_wal.
 // It returns false if one of them is missing.
 func findLastChange(data string) (last time.Time, complete bool) {
 	for _, dir := range listServerDirs(data) {
@@ -97,26 +98,31 @@ func findLastChange(data string) (last time.Time, complete bool) {
 		if syscall.Stat(filepath.Join(data, dir), &st) != nil {
 			return last, false
 		}
-		if dir != "pg_wal" || !hasRestoreOutputSince(data, time.Unix(st.Ctim.Unix())) {
+		if dir != "pg_wal" {
 			last = laterChange(last, &st)
 		}
 	}
 	return last, true
 }
 
-// isRestoreOutput reports whether the file is one that restore_command writes. That command can outlive the
-// server, whose next start deletes the file.
-func isRestoreOutput(dir, name string) bool {
-	return dir == "pg_wal" && (strings.HasPrefix(name, "RECOVERYXLOG") || strings.HasPrefix(name, "RECOVERYHISTORY"))
-}
+// walFileName matches segments and history files. Other files in pg_wal may come from a restore_command that has outlived the server.
+var walFileName = regexp.MustCompile(`^[0-9A-F]{8}`)
 
-// hasRestoreOutputSince reports whether restore_command may have caused a change of pg_wal at the given time.
-func hasRestoreOutputSince(data string, at time.Time) bool {
-	entries, _ := os.ReadDir(filepath.Join(data, "pg_wal")) // the change then counts
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-		var st syscall.Stat_t
-		return isRestoreOutput("pg_wal", e.Name()) && syscall.Stat(filepath.Join(data, "pg_wal", e.Name()), &st) == nil && !laterChange(time.Time{}, &st).Before(at)
-	})
+// hasForeignWALChange reports whether another program has created, renamed or deleted a WAL file.
+func (r *repairer) hasForeignWALChange() bool {
+	dir := filepath.Join(r.Data, "pg_wal")
+	var st syscall.Stat_t
+	var names []string
+	entries, _ := os.ReadDir(dir) // findLastChange reports a missing one
+	for _, e := range entries {
+		if walFileName.MatchString(e.Name()) {
+			names = append(names, e.Name())
+		}
+	}
+	if syscall.Stat(dir, &st) == nil && !r.isForeignChange(laterChange(time.Time{}, &st)) {
+		r.walFiles = names
+	}
+	return !slices.Equal(names, r.walFiles)
 }
 
 // laterChange returns the later of last and a file's change time. It ignores a time in the future, which is

@@ -17,6 +17,10 @@ func TestChangesOutsideBaseAreNoticed(t *testing.T) {
 	}{
 		"nothing":                      {func() error { return nil }, false},
 		"a restore_command's output":   {create("data/pg_wal/RECOVERYXLOG"), false},
+		"a download's temporary file":  {create("data/pg_wal/.RECOVERYXLOG.x"), false},
+		"a failed download":            {remove("data/pg_wal/1"), false},
+		"a deleted WAL segment":        {remove("data/pg_wal/000000010000000000000002"), true},
+		"an overwritten WAL segment":   {create("data/pg_wal/000000010000000000000002"), true},
 		"a WAL segment":                {create("data/pg_wal/000000010000000000000001"), true},
 		"another version's table":      {remove("space/PG_14_1/5/1"), false},
 		"a table in a tablespace":      {remove("space/PG_15_1/5/1"), true},
@@ -37,7 +41,7 @@ func TestChangesOutsideBaseAreNoticed(t *testing.T) {
 			} {
 				must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "1"), nil, 0o600)))
 			}
-			must(t, errors.Join(os.WriteFile("data/PG_VERSION", []byte("15\n"), 0o600),
+			must(t, errors.Join(os.WriteFile("data/PG_VERSION", []byte("15\n"), 0o600), create("data/pg_wal/000000010000000000000002")(),
 				os.Mkdir("data/pg_tblspc", 0o700), os.Symlink("../../space", "data/pg_tblspc/16384")))
 			r := repairer{agent: &agent{Options: Options{Data: "data"}}, quietSince: time.Now()}
 			for last := (time.Time{}); !last.After(r.quietSince); { // file times come from a coarse clock

@@ -34,6 +34,7 @@ type repairer struct {
 	processes  bool      // the server had processes at the last look
 	rebuilding bool      // at the last look, an lsnproxy command was working on files that another program had changed
 	lastWrite  time.Time // the result of findLastWrite before the latest attempt to use the stopped server's files
+	walFiles   []string  // the WAL files before any foreign change of pg_wal
 
 	dirs knownDirs
 
@@ -153,10 +154,10 @@ func (r *repairer) detectTampering() bool {
 	if s.server.pid != 0 || s.busy || r.processes || rebuilt {
 		r.processes = s.server.pid != 0 || s.busy || len(identifyDirectory(r.Data).findServerProcesses()) > 0
 		r.quietSince = time.Now()
-		return replaced
+		return !r.processes && r.hasForeignWALChange() || replaced
 	}
 	last, complete := findLastChange(r.Data)
-	return replaced || !complete && !s.interrupted || r.isForeignChange(last) || r.isForeignChange(r.lastWrite)
+	return r.hasForeignWALChange() || replaced || !complete && !s.interrupted || r.isForeignChange(last) || r.isForeignChange(r.lastWrite)
 }
 
 func (r *repairer) isForeignChange(at time.Time) bool {
