@@ -35,8 +35,10 @@ func CheckNoHiddenServer(data string) error {
 	return errHiddenServer
 }
 
-// seesHiddenServer looks several times, because a WAL receiver has no file open between two segments.
+// seesHiddenServer looks several times, because a WAL receiver has no file open between two segments. It does not
+// repeat a slow look at a large pg_wal, which would turn a leader's restart into a failover.
 func (h *localServer) seesHiddenServer() bool {
+	began := time.Now()
 	for range 4 {
 		if _, err := os.Stat(h.path("postmaster.pid")); err != nil || h.isRunning() {
 			return false
@@ -46,6 +48,9 @@ func (h *localServer) seesHiddenServer() bool {
 		}
 		if hasHiddenWriter(h.path("global")) || hasHiddenWriter(h.path("pg_wal")) {
 			return true
+		}
+		if time.Since(began) > 100*time.Millisecond {
+			break
 		}
 		time.Sleep(5 * time.Millisecond)
 	}

@@ -197,10 +197,10 @@ func waitFor(ctx context.Context, done func() bool) bool {
 
 func (h *localServer) isRunning() bool { return h.postmasterPID() != 0 }
 
-// removeStaleLockFiles removes postmaster.pid and the socket's lock file if the process that they
+// removeStaleLockFiles removes postmaster.pid and the sockets' lock files if the process that they
 // name exists but is not the server. PostgreSQL handles a process that no longer exists. It also
 // finds a dead server's remaining backends without these files, through their shared memory.
-func (h *localServer) removeStaleLockFiles() error {
+func (h *localServer) removeStaleLockFiles(ctx context.Context) error {
 	lock, _ := os.ReadFile(h.path("postmaster.pid")) // missing if the server is stopped
 	lines := strings.Split(string(lock), "\n")
 	pid, err := strconv.Atoi(strings.TrimPrefix(lines[0], "-"))
@@ -210,11 +210,28 @@ func (h *localServer) removeStaleLockFiles() error {
 	if _, err := os.Stat("/proc/" + strconv.Itoa(pid)); err != nil || isServerProcess(pid, h.data) {
 		return nil
 	}
-	if len(lines) > 4 && filepath.IsAbs(lines[4]) { // the port and the socket directory
-		path := filepath.Join(lines[4], ".s.PGSQL."+lines[3]+".lock")
-		if text, _ := os.ReadFile(path); strings.HasPrefix(string(text), lines[0]+"\n"+lines[1]+"\n") {
-			err = os.Remove(path)
+	if len(lines) > 4 { // the port and the first socket directory
+		for _, dir := range append(h.listSocketDirs(ctx), lines[4]) {
+			path := filepath.Join(dir, ".s.PGSQL."+lines[3]+".lock")
+			if !filepath.IsAbs(path) {
+				path = h.path(path)
+			}
+			if text, _ := os.ReadFile(path); strings.HasPrefix(string(text), lines[0]+"\n"+lines[1]+"\n") {
+				err = errors.Join(err, os.Remove(path))
+			}
 		}
 	}
 	return errors.Join(err, os.Remove(h.path("postmaster.pid")))
+}
+
+// listSocketDirs returns unix_socket_directories, or nothing if the configuration cannot be read.
+func (h *localServer) listSocketDirs(ctx context.Context) (dirs []string) {
+	if h.findConfig(ctx) != nil {
+		return nil
+	}
+	list, _ := h.readSetting(ctx, "unix_socket_directories") // the start reports an invalid configuration
+	for dir := range strings.SplitSeq(list, ",") {
+		dirs = append(dirs, strings.Trim(dir, ` "`))
+	}
+	return dirs
 }

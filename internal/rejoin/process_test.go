@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func TestShutdownWaitsWhileTheArchiverMakesProgress(t *testing.T) {
@@ -49,6 +51,26 @@ func TestScriptIsNoServerProcess(t *testing.T) {
 		must(t, os.Symlink(c.program, filepath.Join(proc, "exe")))
 		if runsPostgres(proc, c.name) != c.want {
 			t.Errorf("%+v", c)
+		}
+	}
+}
+
+func TestStaleLockFilesInEverySocketDirectoryAreRemoved(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	r, first, second, shared := s.newRejoin(), t.TempDir(), t.TempDir(), t.TempDir()
+	h := mustValue(r.locateServer(soon(t)))
+	must(t, h.writeFile(s.path("postmaster.opts"), fmt.Appendf(nil, `postgres "-D" "%s" "-k" "%s, %s,%s"`, h.data, first, second, shared)))
+	lock := fmt.Sprintf("1\n%s\n0\n5432\n%s\n", h.data, first)
+	must(t, h.writeFile(s.path("postmaster.pid"), []byte(lock)))
+	locks := map[string]string{first: lock, second: lock, shared: "1\n/another/server\n"}
+	for dir, text := range locks {
+		must(t, os.WriteFile(filepath.Join(dir, ".s.PGSQL.5432.lock"), []byte(text), 0o600))
+	}
+	must(t, PrepareStart(soon(t), r))
+	for dir := range locks {
+		if left := len(mustValue(os.ReadDir(dir))) > 0; left != (dir == shared) {
+			t.Errorf("%s: the lock file is left: %v", dir, left)
 		}
 	}
 }

@@ -161,7 +161,7 @@ func PrepareStart(ctx context.Context, r *Rejoin) error {
 	return r.withLock(func() error {
 		err := r.checkNotInterrupted(ctx)
 		if err == nil {
-			_, err = r.cleanUpDataDir()
+			_, err = r.cleanUpDataDir(ctx)
 		}
 		return err
 	})
@@ -450,8 +450,10 @@ func (j *job) run(ctx context.Context) error {
 
 // addServerStateToError adds to err the state in which the server was left.
 func (j *job) addServerStateToError(err error) error {
-	if errors.Is(err, errStarted) {
-		return errStarted
+	for _, running := range []error{errStarted, errHiddenServer} {
+		if errors.Is(err, running) {
+			return running
+		}
 	}
 	if j.inconsistent {
 		return fmt.Errorf("%w; the server is stopped and must not be started until it has rejoined: run the command again", err)

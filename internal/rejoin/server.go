@@ -37,7 +37,7 @@ type localServer struct {
 // findServer locates the server's data directory and configuration, and cleans up after a crash of
 // the server or of an earlier rejoin.
 func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
-	h, err := r.cleanUpDataDir()
+	h, err := r.cleanUpDataDir(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -45,8 +45,8 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	return h, h.findConfig(ctx)
 }
 
-// cleanUpDataDir is the part of findServer that runs no program.
-func (r *Rejoin) cleanUpDataDir() (*localServer, error) {
+// cleanUpDataDir is the part of findServer that works without the configuration file.
+func (r *Rejoin) cleanUpDataDir(ctx context.Context) (*localServer, error) {
 	h, err := r.findDataDir()
 	if err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func (r *Rejoin) cleanUpDataDir() (*localServer, error) {
 	if err := CheckNoHiddenServer(h.data); err != nil {
 		return nil, err
 	}
-	if err := h.removeStaleLockFiles(); err != nil {
+	if err := h.removeStaleLockFiles(ctx); err != nil {
 		return nil, err
 	}
 	if h.interruptedRewind, err = h.isInterrupted(); err != nil {
