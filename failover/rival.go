@@ -182,21 +182,23 @@ func (in *Input) newObservedChange(why string) *Change {
 // isLeaderKeptDespite reports whether, in mode Observe, the recorded leader stays in spite of a rival.
 func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
-	followed := slices.ContainsFunc(in.Nodes, func(n Node) bool {
+	follows := func(n Node) bool {
 		return n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !n.streamsFromNonLeader(d.Leader, in.Nodes)
-	})
+	}
 	switch {
 	case leader == nil || rival.Timeline == d.Timeline:
 		return false
 	case in.awaitsFirstHealthCheck(), leader.Seen == 0 && !in.isLeaderUnreachable(): // this proxy has just started
 		return true
 	case leader.Seen == 0: // it may have outlived the promotion before this proxy started
-		return followed
+		return slices.ContainsFunc(in.Nodes, func(n Node) bool {
+			return follows(n) && !in.describePrimary(rival).History.Contains(lsn.Position{Timeline: d.Timeline, LSN: n.Received})
+		})
 	case leader.Follower || leader.Timeline != d.Timeline:
 		return false
 	}
 	// A leader that has outlived the promotion, and has a follower, may be cut off only from the proxies.
-	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) && in.followerInContactWith(in.Decree.Leader) == nil {
+	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && slices.ContainsFunc(in.Nodes, follows)) && in.followerInContactWith(in.Decree.Leader) == nil {
 		return false
 	}
 	if in.awaitsCommitLSN(leader, rival.LedSince) {

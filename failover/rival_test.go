@@ -391,8 +391,11 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		"it was not checked":     {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address} }, true},
 		"its first check failed": {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address, Failed: "refused"} }, true},
 		"it never answered, but has a follower": {func(in *Input, leader *Node) {
-			*leader, in.Sights[0].Silent = Node{Address: leader.Address, Failed: "refused"}, time.Minute
+			*leader, in.Sights[0].Silent, in.Nodes[1].Received = Node{Address: leader.Address, Failed: "refused"}, time.Minute, 500
 		}, true},
+		"it never answered, and the rival has its follower's WAL": {func(in *Input, leader *Node) {
+			*leader, in.Sights[0].Silent, in.Nodes[1].Received = Node{Address: leader.Address, Failed: "refused"}, time.Minute, 400
+		}, false},
 		"it never answered": {func(in *Input, leader *Node) {
 			*leader, in.Sights[0].Silent, in.Nodes[1].Streaming = Node{Address: leader.Address, Failed: "refused"}, time.Minute, false
 		}, false},

@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -23,8 +24,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
 	}
 	leader, hasRival := b.findIncumbent(v), false
-	if rival := b.findRivalOfUnseenLeader(v); leader == nil && rival != nil {
-		b.contested, b.rivalTimeline = true, rival.position.Timeline
+	if b.unseenLeader = b.explainUnseenLeader(v, leader); b.unseenLeader != "" {
 		return
 	}
 	for i := range b.nodes {
@@ -63,23 +63,29 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	}
 }
 
-// findRivalOfUnseenLeader applies to a proxy that has just started. It returns a primary with a newer timeline and no
-// follower, if a node that is down may still lead the remembered timeline, because a follower streams that one.
-func (b *viewBuilder) findRivalOfUnseenLeader(v *topology.View) *nodeRecord {
-	remembered := b.initialTimeline.Number
-	followsUnseenNode := func(r nodeRecord) bool {
-		return r.streamsTimeline(v, remembered) && !b.hasUpstream(v, &r, func(upstream *nodeRecord) bool { return upstream.up })
+// explainUnseenLeader applies to a proxy that has just started. It returns why a node that is down may still be the
+// leader although a primary has a newer timeline, or "": a follower streams WAL from elsewhere that this primary lacks.
+func (b *viewBuilder) explainUnseenLeader(v *topology.View, incumbent *nodeRecord) string {
+	if v.History.Timeline != 0 || b.ruling != nil || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed }) {
+		return ""
 	}
-	if v.History.Timeline != 0 || b.ruling != nil || b.initialTimeline.System != v.System || b.highestTimeline > remembered ||
-		!slices.ContainsFunc(b.nodes, followsUnseenNode) || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed }) {
-		return nil
-	}
-	for i := range b.nodes {
-		if r := &b.nodes[i]; r.up && r.leader && r.belongsToCluster(v) && r.position.Timeline > remembered && !r.leadsForPeer && !b.hasStreamingFollowerOn(v, r.position.Timeline) {
-			return r
+	for _, rival := range b.nodes {
+		if !rival.up || !rival.leader || !rival.belongsToCluster(v) || rival.leadsForPeer {
+			continue
+		}
+		for id, f := range b.nodes {
+			timeline := f.position.Timeline
+			if timeline < b.highestTimeline || timeline >= rival.position.Timeline || incumbent != nil && timeline >= incumbent.position.Timeline {
+				continue
+			}
+			if f.streamsTimeline(v, timeline) && !b.hasUpstream(v, &f, func(upstream *nodeRecord) bool { return upstream.up }) &&
+				!b.describePrimary(v, &rival).History.Contains(lsn.Position{Timeline: timeline, LSN: f.received}) {
+				return fmt.Sprintf("timeline %d lacks WAL that %s streams from a server which may still be the leader: make that server reachable, or stop this follower if its WAL may be lost",
+					rival.position.Timeline, v.Nodes[id].Address)
+			}
 		}
 	}
-	return nil
+	return ""
 }
 
 // isStrayFollower reports whether a follower's newer timeline is no sign of a new leader, because it appeared

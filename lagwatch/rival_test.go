@@ -355,18 +355,36 @@ func TestRestartedProxyWaitsForALeaderThatHasAFollower(t *testing.T) {
 	}
 }
 
-func TestRestartedProxyDoesNotWaitForACascade(t *testing.T) {
-	for upstream, want := range map[string]int{"n0": topology.NoLeader, "n1": 2} {
-		c := newFakeCluster(t, 4, lagLimits{})
-		c.builder.initialTimeline = Timeline{ourSystem, 1}
-		c.failNode(0)
-		s := sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500}
-		c.applySample(1, s)
-		s.timelineFromReceiver, s.hasWALSource, s.upstream = true, true, upstreamReport{host: upstream, port: "5432"}
-		c.applySample(3, s)
-		c.sampleLeader(2, 2, 9000, 500)
-		if got := c.board.View().Leader; got != want {
-			t.Errorf("a follower streams from %s: leader %d, want %d", upstream, got, want)
+func TestStartingProxyWaitsOnlyForALeaderWithMoreWAL(t *testing.T) {
+	for name, c := range map[string]struct {
+		upstream      string
+		branch        lsn.LSN
+		rivalFollowed bool
+		want          int
+	}{
+		"a follower of the leader":   {"n0", 300, false, topology.NoLeader},
+		"both have a follower":       {"n0", 300, true, topology.NoLeader},
+		"an unknown upstream":        {"alias", 300, false, topology.NoLeader},
+		"a cascade":                  {"n1", 300, false, 2},
+		"the rival has the same WAL": {"alias", 500, false, 2},
+	} {
+		for _, memory := range []Timeline{{}, {ourSystem, 1}} {
+			f := newFakeCluster(t, 4, lagLimits{})
+			f.builder.initialTimeline = memory
+			f.failNode(0)
+			f.applySample(3, sample{
+				position: lsn.Position{Timeline: 1, LSN: 500}, received: 500,
+				timelineFromReceiver: true, hasWALSource: true, upstream: upstreamReport{host: c.upstream, port: "5432"},
+			})
+			if c.rivalFollowed {
+				f.applySample(1, sample{position: lsn.Position{Timeline: 2, LSN: 9000}, received: 9000, timelineFromReceiver: true, hasWALSource: true})
+			} else {
+				f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}})
+			}
+			f.sampleLeader(2, 2, 9000, c.branch)
+			if got := f.board.View().Leader; got != c.want {
+				t.Errorf("%s, memory %v: leader %d, want %d", name, memory, got, c.want)
+			}
 		}
 	}
 }

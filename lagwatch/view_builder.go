@@ -133,6 +133,8 @@ type viewBuilder struct {
 	// contested is set while nothing shows whether a rival has replaced the leader, because this proxy has
 	// started since.
 	contested bool
+	// unseenLeader is the result of explainUnseenLeader.
+	unseenLeader string
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
 	// differ, so the dispute continues even if one of them becomes unreachable.
 	disputed      bool
@@ -402,7 +404,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	if b.ruling != nil {
 		return b.findAgreedLeader(v)
 	}
-	if b.contested || b.unexplainedTimeline != 0 {
+	if b.contested || b.unseenLeader != "" || b.unexplainedTimeline != 0 {
 		return topology.NoLeader
 	}
 	claims, leader := 0, topology.NoLeader
@@ -542,6 +544,8 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Unknown, fmt.Sprintf("runs as a primary on timeline %d, but the proxies have not agreed on a leader yet", r.position.Timeline)
 	case r.leader && b.ruling != nil:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but is not the leader that the proxies agreed on", r.position.Timeline)
+	case r.leader && b.unseenLeader != "":
+		return topology.Superseded, b.unseenLeader
 	case r.leader && b.contested:
 		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one", b.highestTimeline, b.rivalTimeline)
 	case r.leader && r.position.Timeline < b.unexplainedTimeline:
