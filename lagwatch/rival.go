@@ -57,10 +57,17 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		if leader != nil && r.highestTimeline <= b.rivalTimeline && (hasRival || !r.streamedEarlier || !r.isAdvancingByStreaming()) {
 			r.highestTimeline = min(r.highestTimeline, leader.position.Timeline)
 		}
-		if r.system == v.System {
+		if r.system == v.System && (r.timelineFromReceiver || !b.awaitsRememberedLeader(v)) {
 			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
 		}
 	}
+}
+
+// awaitsRememberedLeader reports whether a restarted proxy has seen no primary yet. Until then, it cannot judge
+// the timeline of a follower that does not stream.
+func (b *viewBuilder) awaitsRememberedLeader(v *topology.View) bool {
+	return v.History.Timeline == 0 && b.ruling == nil && b.initialTimeline.System == v.System &&
+		!slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.leader && r.belongsToCluster(v) })
 }
 
 // explainUnseenLeader applies to a proxy that has just started. It returns why a node that is down may still be the

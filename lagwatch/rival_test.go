@@ -389,6 +389,23 @@ func TestStartingProxyWaitsOnlyForALeaderWithMoreWAL(t *testing.T) {
 	}
 }
 
+func TestRestartedProxyJudgesAFollowersTimelineOnceItSeesTheLeader(t *testing.T) {
+	for streams, want := range map[bool]int{false: 0, true: topology.NoLeader} {
+		c := newFakeCluster(t, 3, lagLimits{})
+		c.builder.initialTimeline = Timeline{ourSystem, 1}
+		c.failNode(0)
+		c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}})
+		c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 400}, timelineFromReceiver: streams})
+		if c.sampleLeader(0, 1, 500); c.board.View().Leader != topology.NoLeader {
+			t.Error("it leads without a follower")
+		}
+		c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: true, hasWALSource: true})
+		if got := c.board.View().Leader; got != want {
+			t.Errorf("the newer timeline is streamed: %v: leader %d, want %d", streams, got, want)
+		}
+	}
+}
+
 func TestFollowerWithATimelineOfItsOwnServesNoReads(t *testing.T) {
 	for _, seenAsPrimary := range []bool{true, false} {
 		c := newHealthyFakeCluster(t)
