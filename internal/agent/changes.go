@@ -105,8 +105,9 @@ func findLastChange(data string) (last time.Time, complete bool) {
 	return last, true
 }
 
-// walFileName matches segments and history files. Other files in pg_wal may come from a restore_command that has outlived the server.
-var walFileName = regexp.MustCompile(`^[0-9A-F]{8}`)
+// walFileName matches segments and history files. Other files in pg_wal may come from a restore_command or
+// an archive_command that has outlived the server.
+var walFileName = regexp.MustCompile(`^([0-9A-F]{24}(\.partial)?|[0-9A-F]{8}\.history)$`)
 
 // hasForeignWALChange reports whether another program has created, renamed or deleted a WAL file.
 func (r *repairer) hasForeignWALChange() bool {
