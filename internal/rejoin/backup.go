@@ -51,7 +51,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 		err = errors.Join(j.writeStandbyConfig(newDir), j.MayGoOn(), j.checkStillStopped())
 	}
 	if err == nil && inside {
-		err = j.moveCopyIntoPlace(newDir)
+		err = j.replaceWithCopyInside(newDir)
 	} else if err == nil {
 		if err := j.unlinkServerSpecificFiles(); err != nil {
 			j.Log.Warn("the old data directory shares configuration files with the new one", "error", err)
@@ -334,17 +334,25 @@ func (j *job) disposeOfOldDataDir(oldDirPath, timestamp string) error {
 	return j.pruneOldDataDirs(max(j.Keep, 0))
 }
 
-// moveCopyIntoPlace replaces the rest of a deleted data directory with the copy inside it. The server
-// cannot start until PG_VERSION is replaced, and the next attempt needs a control file until then.
-func (j *job) moveCopyIntoPlace(newDir string) error {
+// replaceWithCopyInside replaces the rest of a deleted data directory with the copy inside it.
+func (j *job) replaceWithCopyInside(newDir string) error {
 	old, err := os.ReadDir(j.data)
 	for _, e := range old {
 		if !slices.Contains([]string{copyDirInside, "PG_VERSION", "global", "lost+found"}, e.Name()) {
 			err = errors.Join(err, os.RemoveAll(j.path(e.Name())))
 		}
 	}
-	entries, readErr := os.ReadDir(newDir)
-	if err = errors.Join(err, readErr, exchangeDirs(j.path("global"), filepath.Join(newDir, "global"))); err != nil {
+	if err != nil {
+		return err
+	}
+	return j.moveCopyIntoPlace(newDir)
+}
+
+// moveCopyIntoPlace moves the files of a copy into the data directory that holds it. The server
+// cannot start until PG_VERSION is replaced, and the next attempt needs a control file until then.
+func (j *job) moveCopyIntoPlace(newDir string) error {
+	entries, err := os.ReadDir(newDir)
+	if err = errors.Join(err, exchangeDirs(j.path("global"), filepath.Join(newDir, "global"))); err != nil {
 		return err
 	}
 	for _, e := range entries {

@@ -68,3 +68,17 @@ func TestRelativePathsAreResolvedAsByTheKernel(t *testing.T) {
 		}
 	}
 }
+
+func TestNewServerKeepsFilesThatWereAddedDuringTheCopy(t *testing.T) {
+	j := &job{localServer: &localServer{Rejoin: &Rejoin{NoSync: true}, data: t.TempDir()}}
+	for _, dir := range []string{"global", copyDirInside + "/global", copyDirInside + "/base"} {
+		must(t, os.MkdirAll(j.path(dir), 0o700))
+	}
+	for _, file := range []string{"server.key", copyDirInside + "/PG_VERSION"} {
+		must(t, os.WriteFile(j.path(file), nil, 0o600))
+	}
+	must(t, j.moveCopyIntoPlace(j.path(copyDirInside)))
+	for _, name := range []string{"server.key", "PG_VERSION", "base"} {
+		mustValue(os.Stat(j.path(name)))
+	}
+}

@@ -197,17 +197,14 @@ func waitFor(ctx context.Context, done func() bool) bool {
 
 func (h *localServer) isRunning() bool { return h.postmasterPID() != 0 }
 
-// removeStaleLockFiles removes postmaster.pid and the sockets' lock files if the process that they
-// name exists but is not the server. PostgreSQL handles a process that no longer exists. It also
-// finds a dead server's remaining backends without these files, through their shared memory.
+// removeStaleLockFiles removes the lock files of a server that has crashed. PostgreSQL handles postmaster.pid if the process
+// no longer exists, and it finds the server's remaining backends without that file, through their shared memory. The
+// sockets' lock files are removed in either case, because the ID may be reused after postmaster.pid is gone.
 func (h *localServer) removeStaleLockFiles(ctx context.Context) error {
 	lock, _ := os.ReadFile(h.path("postmaster.pid")) // missing if the server is stopped
 	lines := strings.Split(string(lock), "\n")
 	pid, err := strconv.Atoi(strings.TrimPrefix(lines[0], "-"))
-	if err != nil {
-		return nil
-	}
-	if _, err := os.Stat("/proc/" + strconv.Itoa(pid)); err != nil || isServerProcess(pid, h.data) {
+	if err != nil || isServerProcess(pid, h.data) {
 		return nil
 	}
 	if len(lines) > 4 { // the port and the first socket directory
@@ -220,6 +217,9 @@ func (h *localServer) removeStaleLockFiles(ctx context.Context) error {
 				err = errors.Join(err, os.Remove(path))
 			}
 		}
+	}
+	if _, statErr := os.Stat("/proc/" + strconv.Itoa(pid)); statErr != nil || h.isRunning() { // someone may have started it meanwhile
+		return nil // a lock file that remains does no harm yet
 	}
 	return errors.Join(err, os.Remove(h.path("postmaster.pid")))
 }

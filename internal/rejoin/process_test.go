@@ -61,16 +61,21 @@ func TestStaleLockFilesInEverySocketDirectoryAreRemoved(t *testing.T) {
 	r, first, second, shared := s.newRejoin(), t.TempDir(), t.TempDir(), t.TempDir()
 	h := mustValue(r.locateServer(soon(t)))
 	must(t, h.writeFile(s.path("postmaster.opts"), fmt.Appendf(nil, `postgres "-D" "%s" "-k" "%s, %s,%s"`, h.data, first, second, shared)))
-	lock := fmt.Sprintf("1\n%s\n0\n5432\n%s\n", h.data, first)
-	must(t, h.writeFile(s.path("postmaster.pid"), []byte(lock)))
-	locks := map[string]string{first: lock, second: lock, shared: "1\n/another/server\n"}
-	for dir, text := range locks {
-		must(t, os.WriteFile(filepath.Join(dir, ".s.PGSQL.5432.lock"), []byte(text), 0o600))
-	}
-	must(t, PrepareStart(soon(t), r))
-	for dir := range locks {
-		if left := len(mustValue(os.ReadDir(dir))) > 0; left != (dir == shared) {
-			t.Errorf("%s: the lock file is left: %v", dir, left)
+	for pid, isReused := range map[int]bool{1: true, 1 << 30: false} {
+		lock := fmt.Sprintf("%d\n%s\n0\n5432\n%s\n", pid, h.data, first)
+		must(t, h.writeFile(s.path("postmaster.pid"), []byte(lock)))
+		locks := map[string]string{first: lock, second: lock, shared: fmt.Sprintf("%d\n/another/server\n", pid)}
+		for dir, text := range locks {
+			must(t, os.WriteFile(filepath.Join(dir, ".s.PGSQL.5432.lock"), []byte(text), 0o600))
+		}
+		must(t, PrepareStart(soon(t), r))
+		for dir := range locks {
+			if left := len(mustValue(os.ReadDir(dir))) > 0; left != (dir == shared) {
+				t.Errorf("process %d: the lock file is left in %s: %v", pid, dir, left)
+			}
+		}
+		if _, err := os.Stat(s.path("postmaster.pid")); (err != nil) != isReused {
+			t.Errorf("process %d: postmaster.pid: %v", pid, err)
 		}
 	}
 }
