@@ -34,6 +34,7 @@
 //	shutdown.go stopping a leader
 //	locks.go    noticing that a catalog lock blocks a server in recovery
 //	start.go    checking that a start as a follower discards no commit
+//	start_command.go  running agent.start_command
 //	skipped_wal.go  noticing that a former leader has followed without its own WAL
 //	exit.go     leaving the server safe when the agent exits
 //	resume.go   making a restarted or crashed leader the leader again

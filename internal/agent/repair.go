@@ -1,12 +1,10 @@
 package agent
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync"
 	"syscall"
@@ -339,13 +337,7 @@ func (r *repairer) start(ctx context.Context, _ string) error {
 	if err := rejoiner.PrepareStart(ctx, r.newRejoin("")); err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, r.StartCommand[0], r.StartCommand[1:]...)
-	cmd.WaitDelay = time.Second // the server may inherit the output pipe
-	output, err := cmd.CombinedOutput()
-	if err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-		return fmt.Errorf("agent.start_command: %w: %.300s", err, bytes.TrimSpace(output))
-	}
-	return nil
+	return r.runStartCommand(ctx)
 }
 
 // rejoinLeader makes the server a follower of the leader, and starts it.

@@ -181,8 +181,11 @@ func (h *localServer) processTitle(kind string) string {
 	return pgproc.ReadTitle(pgproc.FindAuxiliary(h.postmasterPID(), kind))
 }
 
+// ServerLogFile is the file in the data directory for the output of a server that lsnproxy starts.
+const ServerLogFile = "rejoin.log"
+
 // logFile returns the log file to start the server with: Debian's for a Debian cluster, otherwise
-// rejoin.log in the data directory.
+// ServerLogFile.
 func (h *localServer) logFile() string {
 	if cluster, ok := strings.CutPrefix(filepath.Dir(h.config), "/etc/postgresql/"); ok {
 		path := "/var/log/postgresql/postgresql-" + strings.ReplaceAll(cluster, "/", "-") + ".log"
@@ -191,7 +194,7 @@ func (h *localServer) logFile() string {
 			return path
 		}
 	}
-	return h.path("rejoin.log")
+	return h.path(ServerLogFile)
 }
 
 var errorLine = regexp.MustCompile(`(?m)^.*(FATAL|PANIC|ERROR): .*$`)
