@@ -46,28 +46,42 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	}
 	b.contested = hasRival && leader != nil && v.History.Timeline == 0 && !(b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline))
 	b.unexplainedTimeline = 0
+	explained := b.findExplainedTimeline(v, leader)
 	for i := range b.nodes {
 		r := &b.nodes[i]
 		if r.stray = b.isStrayFollower(v, leader, r); r.stray {
 			r.highestTimeline = 0
-		} else if leader != nil && r.position.Timeline > b.rivalTimeline && r.hasUnexplainedTimeline(v, leader) {
-			r.highestTimeline, b.unexplainedTimeline = 0, max(b.unexplainedTimeline, r.position.Timeline)
+		} else if r.hasUnexplainedTimeline(v, explained) {
+			if b.unexplainedTimeline = max(b.unexplainedTimeline, r.position.Timeline); leader == nil {
+				continue // its timeline counts if the server is later seen on an earlier one
+			}
+			r.highestTimeline = 0
 		}
 		// While no rival answers, new WAL may come from a real successor with the same timeline number.
 		if leader != nil && r.highestTimeline <= b.rivalTimeline && (hasRival || !r.streamedEarlier || !r.isAdvancingByStreaming()) {
 			r.highestTimeline = min(r.highestTimeline, leader.position.Timeline)
 		}
-		if r.system == v.System && (r.timelineFromReceiver || !b.awaitsRememberedLeader(v)) {
+		if r.system == v.System {
 			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
 		}
 	}
 }
 
-// awaitsRememberedLeader reports whether a restarted proxy has seen no primary yet. Until then, it cannot judge
-// the timeline of a follower that does not stream.
-func (b *viewBuilder) awaitsRememberedLeader(v *topology.View) bool {
-	return v.History.Timeline == 0 && b.ruling == nil && b.initialTimeline.System == v.System &&
-		!slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.leader && r.belongsToCluster(v) })
+// findExplainedTimeline returns the newest timeline that a follower may have without raising a doubt about the leader.
+func (b *viewBuilder) findExplainedTimeline(v *topology.View, leader *nodeRecord) uint32 {
+	switch {
+	case leader != nil:
+		return max(leader.position.Timeline, b.rivalTimeline)
+	case v.History.Timeline != 0 || b.ruling != nil:
+		return math.MaxUint32 // there is no leader to doubt
+	}
+	newest := b.highestTimeline // the outcome of a start must not depend on which server answers first
+	for i := range b.nodes {
+		if r := &b.nodes[i]; r.leader && r.system == v.System {
+			newest = max(newest, r.position.Timeline)
+		}
+	}
+	return newest
 }
 
 // explainUnseenLeader applies to a proxy that has just started. It returns why a node that is down may still be the
@@ -112,11 +126,12 @@ func (r *nodeRecord) isAdvancingByStreaming() bool {
 	return r.timelineFromReceiver && r.position.Timeline == r.earlier.Timeline && r.position.LSN > r.earlier.LSN
 }
 
-// hasUnexplainedTimeline reports whether a follower has a newer timeline than the leader, and does not stream
-// it. The leader may have been replaced, or the follower may be finishing a restore or reading the archive.
-// So the leader is not used meanwhile, but is not given up either.
-func (r *nodeRecord) hasUnexplainedTimeline(v *topology.View, leader *nodeRecord) bool {
-	return !r.leader && !r.timelineFromReceiver && !r.removed && r.system == v.System && r.position.Timeline > leader.position.Timeline
+// hasUnexplainedTimeline reports whether a follower has a newer timeline than the given one, and receives no WAL
+// of it. The leader may have been replaced, or the follower may be finishing a restore or reading the archive.
+// So the leader is not used meanwhile, but is not given up either. A WAL receiver alone proves nothing: one that the
+// leader refuses appears for a moment.
+func (r *nodeRecord) hasUnexplainedTimeline(v *topology.View, explained uint32) bool {
+	return !r.leader && !r.isAdvancingByStreaming() && !r.removed && r.system == v.System && r.position.Timeline > explained
 }
 
 // findIncumbent returns the latest leader, unless it is known to have been replaced. Before there was

@@ -389,19 +389,31 @@ func TestStartingProxyWaitsOnlyForALeaderWithMoreWAL(t *testing.T) {
 	}
 }
 
-func TestRestartedProxyJudgesAFollowersTimelineOnceItSeesTheLeader(t *testing.T) {
-	for streams, want := range map[bool]int{false: 0, true: topology.NoLeader} {
-		c := newFakeCluster(t, 3, lagLimits{})
-		c.builder.initialTimeline = Timeline{ourSystem, 1}
-		c.failNode(0)
-		c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}})
-		c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 400}, timelineFromReceiver: streams})
-		if c.sampleLeader(0, 1, 500); c.board.View().Leader != topology.NoLeader {
-			t.Error("it leads without a follower")
-		}
-		c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: true, hasWALSource: true})
-		if got := c.board.View().Leader; got != want {
-			t.Errorf("the newer timeline is streamed: %v: leader %d, want %d", streams, got, want)
+func TestStartingProxyGivesUpALeaderOnlyForAFollowerThatReceivesWAL(t *testing.T) {
+	for _, memory := range []Timeline{{}, {ourSystem, 1}} {
+		for name, c := range map[string]struct {
+			hasReceiver bool
+			next        lsn.LSN
+			want        int
+		}{
+			"no receiver":        {false, 400, 0},
+			"a refused receiver": {true, 400, 0},
+			"it streams":         {true, 450, topology.NoLeader},
+		} {
+			f := newFakeCluster(t, 3, lagLimits{})
+			f.builder.initialTimeline = memory
+			f.failNode(0)
+			f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}})
+			for _, at := range []lsn.LSN{400, c.next} {
+				f.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: at}, timelineFromReceiver: c.hasReceiver})
+			}
+			if f.sampleLeader(0, 1, 500); f.board.View().Leader != topology.NoLeader {
+				t.Errorf("%s, memory %v: it leads without a follower", name, memory)
+			}
+			f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: true, hasWALSource: true})
+			if got := f.board.View().Leader; got != c.want {
+				t.Errorf("%s, memory %v: leader %d, want %d", name, memory, got, c.want)
+			}
 		}
 	}
 }
