@@ -357,7 +357,7 @@ func (j *job) moveCopyIntoPlace(newDir string) error {
 	}
 	for _, e := range entries {
 		if !slices.Contains([]string{"PG_VERSION", "global", "lost+found", "base"}, e.Name()) {
-			err = errors.Join(err, os.Rename(filepath.Join(newDir, e.Name()), j.path(e.Name())))
+			err = errors.Join(err, mergeInto(filepath.Join(newDir, e.Name()), j.path(e.Name())))
 		}
 	}
 	for _, name := range []string{"base", "PG_VERSION"} {
@@ -369,6 +369,18 @@ func (j *job) moveCopyIntoPlace(newDir string) error {
 		return err
 	}
 	return errors.Join(j.sync(j.data), os.RemoveAll(newDir))
+}
+
+// mergeInto renames a file or a directory. If the target is a directory already, that keeps its other files.
+func mergeInto(from, to string) error {
+	if st, err := os.Lstat(to); err != nil || !st.IsDir() {
+		return os.Rename(from, to)
+	}
+	entries, err := os.ReadDir(from)
+	for _, e := range entries {
+		err = errors.Join(err, mergeInto(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
+	}
+	return err
 }
 
 // exchangeDirs swaps two directories, atomically if the file system can do that.

@@ -71,14 +71,14 @@ func TestRelativePathsAreResolvedAsByTheKernel(t *testing.T) {
 
 func TestNewServerKeepsFilesThatWereAddedDuringTheCopy(t *testing.T) {
 	j := &job{localServer: &localServer{Rejoin: &Rejoin{NoSync: true}, data: t.TempDir()}}
-	for _, dir := range []string{"global", copyDirInside + "/global", copyDirInside + "/base"} {
+	for _, dir := range []string{"global", "conf.d", copyDirInside + "/conf.d", copyDirInside + "/global", copyDirInside + "/base"} {
 		must(t, os.MkdirAll(j.path(dir), 0o700))
 	}
-	for _, file := range []string{"server.key", copyDirInside + "/PG_VERSION"} {
+	for _, file := range []string{"server.key", "conf.d/own", copyDirInside + "/conf.d/copied", copyDirInside + "/PG_VERSION"} {
 		must(t, os.WriteFile(j.path(file), nil, 0o600))
 	}
 	must(t, j.moveCopyIntoPlace(j.path(copyDirInside)))
-	for _, name := range []string{"server.key", "PG_VERSION", "base"} {
+	for _, name := range []string{"server.key", "conf.d/own", "conf.d/copied", "PG_VERSION", "base"} {
 		mustValue(os.Stat(j.path(name)))
 	}
 }
