@@ -238,7 +238,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs, s.shutDownAt, s.shutDownPID = true, time.Now(), s.server.pid
 		return r.shutDownLeader(ctx, &s.state)
 	}
-	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
+	run := map[action]func(context.Context, string) error{startServer: r.startAsFollower, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
 	began := time.Now()
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
 	if r.startedAt = (time.Time{}); next == startServer && err == nil {

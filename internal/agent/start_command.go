@@ -26,12 +26,16 @@ func (a *agent) runStartCommand(ctx context.Context) error {
 		end, _ := log.Seek(0, io.SeekEnd) // at worst, an error shows older output
 		cmd.Stdout, cmd.Stderr, output = log, log, io.NewSectionReader(log, end, startOutputLimit)
 	}
-	if err := cmd.Start(); err != nil {
+	started, ended := make(chan error), make(chan error, 1)
+	go func() {
+		rejoiner.DropServicePriority()
+		started <- cmd.Start()
+		ended <- cmd.Wait()
+	}()
+	if err := <-started; err != nil {
 		return fmt.Errorf("agent.start_command: %w", err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
-	for {
+	for began := time.Now(); ; {
 		select {
 		case err := <-ended:
 			if err != nil {
@@ -45,12 +49,15 @@ func (a *agent) runStartCommand(ctx context.Context) error {
 			}
 			return context.Cause(ctx)
 		case <-time.After(50 * time.Millisecond):
-			if server := readServerState(a.Data); server.ready || server.pid == cmd.Process.Pid {
+			if server := readServerState(a.Data); server.ready || server.pid != 0 && time.Since(began) > startWaitLimit {
 				return nil
 			}
 		}
 	}
 }
+
+// startWaitLimit is how long a server that accepts no connections holds up other repairs.
+const startWaitLimit = time.Minute
 
 // startOutputLimit is how many bytes of the command's output an error shows.
 const startOutputLimit = 300

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -40,6 +41,18 @@ func TestStartCommandMayStayInTheForeground(t *testing.T) {
 			break
 		} else if time.Now().After(until) {
 			t.Fatalf("the command was killed, or has lost its output: %q", log)
+		}
+	}
+}
+
+func TestStartAsFollowerEndsWhenTheServerMayLead(t *testing.T) {
+	for resume, waits := range map[lsn.LSN]bool{0: true, 1: false} {
+		data := t.TempDir()
+		must(t, os.WriteFile(filepath.Join(data, "PG_VERSION"), []byte("18\n"), 0o600))
+		a := &agent{Options: Options{Data: data, StartCommand: []string{"sh", "-c", "sleep 1; exit 3"}}}
+		a.state.timeout, a.state.server.pid, a.state.order.Resume = time.Second, 7, resume
+		if err := a.newRepairer().startAsFollower(t.Context(), ""); (err != nil) != waits || waits && !strings.Contains(err.Error(), "exit status 3") {
+			t.Errorf("resume at %v: %v", resume, err)
 		}
 	}
 }

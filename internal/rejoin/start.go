@@ -101,7 +101,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	defer func() { cancel(); <-ended }()
 	go func() {
 		defer close(ended)
-		dropServicePriority()
+		DropServicePriority()
 		err = h.runAsServer(ctx, listOOMVariables(os.Environ(), h.serverEnvironment()), "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
 		if err == nil && !h.isRunning() { // PostgreSQL 18's pg_ctl takes a follower's failed start for a recovery target's shutdown
 			err = errors.New("it has ended during its start")
@@ -132,10 +132,10 @@ func (h *localServer) watchReplay() func() int {
 	}
 }
 
-// dropServicePriority gives the calling goroutine a thread of normal priority if systemd has raised
+// DropServicePriority gives the calling goroutine a thread of normal priority if systemd has raised
 // this process's priority, so that a server started from it does not inherit that. The thread ends
 // with the goroutine.
-func dropServicePriority() {
+func DropServicePriority() {
 	const normal = 20 // the system call returns 20 minus the nice value
 	if priority, err := syscall.Getpriority(syscall.PRIO_PROCESS, 0); err == nil && priority > normal && os.Getenv("INVOCATION_ID") != "" {
 		runtime.LockOSThread()
