@@ -126,12 +126,16 @@ func (r *nodeRecord) isAdvancingByStreaming() bool {
 	return r.timelineFromReceiver && r.position.Timeline == r.earlier.Timeline && r.position.LSN > r.earlier.LSN
 }
 
-// hasUnexplainedTimeline reports whether a follower has a newer timeline than the given one, and receives no WAL
-// of it. The leader may have been replaced, or the follower may be finishing a restore or reading the archive.
-// So the leader is not used meanwhile, but is not given up either. A WAL receiver alone proves nothing: one that the
-// leader refuses appears for a moment.
+// hasSteadyReceiver reports whether the WAL receiver has outlasted one that its server refuses, which appears for a moment.
+func (r *nodeRecord) hasSteadyReceiver() bool {
+	return r.timelineFromReceiver && r.begun.Since(r.receiverSince) >= time.Second
+}
+
+// hasUnexplainedTimeline reports whether a follower has a newer timeline than the given one, and does not stream
+// it. The leader may have been replaced, or the follower may be finishing a restore or reading the archive.
+// So the leader is not used meanwhile, but is not given up either.
 func (r *nodeRecord) hasUnexplainedTimeline(v *topology.View, explained uint32) bool {
-	return !r.leader && !r.isAdvancingByStreaming() && !r.removed && r.system == v.System && r.position.Timeline > explained
+	return !r.leader && !r.isAdvancingByStreaming() && !r.hasSteadyReceiver() && !r.removed && r.system == v.System && r.position.Timeline > explained
 }
 
 // findIncumbent returns the latest leader, unless it is known to have been replaced. Before there was

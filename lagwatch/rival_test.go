@@ -2,6 +2,7 @@ package lagwatch
 
 import (
 	"testing"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -389,16 +390,18 @@ func TestStartingProxyWaitsOnlyForALeaderWithMoreWAL(t *testing.T) {
 	}
 }
 
-func TestStartingProxyGivesUpALeaderOnlyForAFollowerThatReceivesWAL(t *testing.T) {
+func TestStartingProxyGivesUpALeaderOnlyForAFollowerThatStreams(t *testing.T) {
 	for _, memory := range []Timeline{{}, {ourSystem, 1}} {
 		for name, c := range map[string]struct {
 			hasReceiver bool
 			next        lsn.LSN
+			after       time.Duration
 			want        int
 		}{
-			"no receiver":        {false, 400, 0},
-			"a refused receiver": {true, 400, 0},
-			"it streams":         {true, 450, topology.NoLeader},
+			"no receiver":        {false, 400, time.Minute, 0},
+			"a refused receiver": {true, 400, 0, 0},
+			"an idle stream":     {true, 400, time.Second, topology.NoLeader},
+			"it streams":         {true, 450, 0, topology.NoLeader},
 		} {
 			f := newFakeCluster(t, 3, lagLimits{})
 			f.builder.initialTimeline = memory
@@ -406,6 +409,7 @@ func TestStartingProxyGivesUpALeaderOnlyForAFollowerThatReceivesWAL(t *testing.T
 			f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}})
 			for _, at := range []lsn.LSN{400, c.next} {
 				f.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: at}, timelineFromReceiver: c.hasReceiver})
+				f.now += topology.Instant(c.after)
 			}
 			if f.sampleLeader(0, 1, 500); f.board.View().Leader != topology.NoLeader {
 				t.Errorf("%s, memory %v: it leads without a follower", name, memory)

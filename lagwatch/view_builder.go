@@ -71,6 +71,7 @@ type nodeRecord struct {
 	earlier          lsn.Position     // its position in the sample before the latest
 	streamedEarlier  bool             // it was streaming in that sample
 	receivedAt       topology.Instant // when a sample last found a higher receive LSN
+	receiverSince    topology.Instant // since when each sample has had its timeline from a WAL receiver
 	ownTimeline      uint32           // the first timeline on which it has accepted writes without being the leader, until it has rejoined
 	wasFollower      bool             // the node has been seen as a follower
 	hadEveryCommit   bool             // see topology.Node.HadEveryCommit
@@ -196,6 +197,9 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	if r.leadership.update(&s); b.isRegressedLeader(r) {
 		r.doubt = doubt{active: true} // it may restart as a follower
+	}
+	if !r.up || !r.timelineFromReceiver || s.position.Timeline != r.position.Timeline {
+		r.receiverSince = s.begun
 	}
 	r.earlier, r.streamedEarlier = r.position, r.up && r.isStreaming()
 	if s.received > r.received {

@@ -415,13 +415,14 @@ func TestOlderSampleIsDiscarded(t *testing.T) {
 }
 
 // TestViewInvariants checks, for random samples, that a node becomes the leader only on the highest
-// timeline seen, and that every usable follower is on the leader's history and within the
-// lag limit.
+// timeline seen, unless an earlier leader was kept in spite of that one, and that every usable follower is on the
+// leader's history and within the lag limit.
 func TestViewInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const nodes = 4
 		c := newFakeCluster(t, nodes, lagLimits{bytes: 300})
 		var highest, accepted uint32
+		var passedOver bool // the leader was kept in spite of a newer timeline
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			id := rapid.IntRange(0, nodes-1).Draw(t, "node")
 			timeline := rapid.Uint32Range(1, 3).Draw(t, "timeline")
@@ -432,11 +433,16 @@ func TestViewInvariants(t *testing.T) {
 				timeline = 0
 			case 1:
 				c.sampleLeader(id, timeline, at, []lsn.LSN{200, 400}[:timeline-1]...)
-			default:
+			default: // its timeline counts once its receiver has lasted
+				c.sampleFollower(id, timeline, at)
+				c.now += topology.Instant(time.Second)
 				c.sampleFollower(id, timeline, at)
 			}
 			highest = max(highest, timeline)
 			v := c.board.View()
+			if accepted != 0 && timeline > accepted && v.Leader != id && v.Leader != topology.NoLeader {
+				passedOver = true
+			}
 			for _, n := range v.Nodes {
 				if n.State != topology.Usable {
 					if n.ID == v.Leader {
@@ -446,8 +452,8 @@ func TestViewInvariants(t *testing.T) {
 				}
 				switch n.Role {
 				case topology.RoleLeader:
-					if v.TimelineNumber(n.Position.Timeline) == highest {
-						accepted = highest
+					if own := v.TimelineNumber(n.Position.Timeline); own == highest || passedOver && own > accepted {
+						accepted = own
 					}
 					if n.ID != v.Leader || v.TimelineNumber(n.Position.Timeline) != accepted {
 						t.Fatalf("node %d serves as leader of timeline %d: %s, highest %d", n.ID, n.Position.Timeline, summarizeView(v), highest)
