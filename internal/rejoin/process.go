@@ -207,7 +207,8 @@ func (h *localServer) removeStaleLockFiles(ctx context.Context) error {
 	if err != nil || isServerProcess(pid, h.data) {
 		return nil
 	}
-	if len(lines) > 4 { // the port and the first socket directory
+	// Lines 3 and 4 have the port and the first socket directory. A copy has the file of its original, which may be running.
+	if len(lines) > 4 && !isServerProcess(pid, lines[1]) {
 		for _, dir := range append(h.listSocketDirs(ctx), lines[4]) {
 			path := filepath.Join(dir, ".s.PGSQL."+lines[3]+".lock")
 			if !filepath.IsAbs(path) {
