@@ -49,10 +49,24 @@ const whiteSpace = " \t\n\r"
 // ParseConninfo parses a keyword/value string or a URI, like conninfo_parse and conninfo_uri_parse
 // in PostgreSQL's fe-connect.c. With an error, it still returns the valid keywords of a keyword/value
 // string: PostgreSQL accepts any text as primary_conninfo, and a repair must keep the user and the name.
-func ParseConninfo(text string) (c Conninfo, firstErr error) {
+// It also returns any sslmode that the text mentions and that demands TLS, so that a repair does not weaken it.
+func ParseConninfo(text string) (Conninfo, error) {
+	parse := parseKeywords
 	if strings.HasPrefix(text, "postgres://") || strings.HasPrefix(text, "postgresql://") {
-		return parseURI(text)
+		parse = parseURI
 	}
+	c, err := parse(text)
+	if err != nil && c.Get("sslmode") == "" {
+		for _, mode := range []string{"verify-full", "verify-ca", "require"} {
+			if strings.Contains(text, mode) {
+				return append(c, Keyword{"sslmode", mode}), err
+			}
+		}
+	}
+	return c, err
+}
+
+func parseKeywords(text string) (c Conninfo, firstErr error) {
 	for rest := strings.TrimLeft(text, whiteSpace); rest != ""; rest = strings.TrimLeft(rest, whiteSpace) {
 		if k, after, err := parseKeyword(rest); err == nil {
 			c, rest = append(c, k), after

@@ -74,3 +74,18 @@ func TestConninfoRoundTrip(t *testing.T) {
 		}
 	})
 }
+
+func TestInvalidConninfoKeepsItsDemandForTLS(t *testing.T) {
+	for text, want := range map[string]string{
+		"host=a sslmode verify-full":                     "verify-full",
+		"channel_binding=require sslmode verify-ca":      "verify-ca",
+		"postgres://u:%zz@a?sslmode=require":             "require",
+		"host a sslmode=disable channel_binding=require": "disable",
+		"host=a oops": "",
+		"host=a application_name=verify-full password=x": "",
+	} {
+		if c, _ := ParseConninfo(text); c.Get("sslmode") != want {
+			t.Errorf("%s: got %v, want sslmode %q", text, c, want)
+		}
+	}
+}

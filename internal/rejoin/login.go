@@ -51,11 +51,11 @@ func (s *leaderConn) listPrimaryConninfos(existingConninfo string) (kept, source
 	if isOneHost && source.Get("port") == "" { // the server's PGPORT is its own port
 		source = append(source, pgops.Keyword{Name: "port", Value: strconv.Itoa(int(s.conn.Config().Port))})
 	}
-	was, _ := pgops.ParseConninfo(existingConninfo) // an invalid value may still have the server's name
+	was, invalid := pgops.ParseConninfo(existingConninfo) // an invalid value may still have the server's name
 	if name := was.Get("application_name"); name != "" && source.Get("application_name") == "" {
 		source = append(source, pgops.Keyword{Name: "application_name", Value: name})
 	}
-	if !isOneHost || s.info.Get("hostaddr") != "" || was.Get("user") == "" {
+	if invalid != nil || !isOneHost || s.info.Get("hostaddr") != "" || was.Get("user") == "" {
 		return nil, source
 	}
 	kept = was.WithHost(host, source.Get("port"))

@@ -60,8 +60,8 @@ func TestPrimaryConninfoNamesTheLeadersPort(t *testing.T) {
 	if kept, source := leader.listPrimaryConninfos("user=replicator port=1"); kept.Get("port") != info.Get("port") || source.Get("port") != info.Get("port") {
 		t.Errorf("%s; %s", kept, source)
 	}
-	if _, source := leader.listPrimaryConninfos("password=two words application_name=db2"); source.Get("application_name") != "db2" {
-		t.Errorf("an invalid value loses the server's name: %s", source)
+	if kept, source := leader.listPrimaryConninfos("user=u password=two words application_name=db2"); kept != nil || source.Get("application_name") != "db2" {
+		t.Errorf("an invalid value is kept, or loses the server's name: %s; %s", kept, source)
 	}
 }
 
