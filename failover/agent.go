@@ -160,6 +160,11 @@ func (r *agentRecord) recordRequest(request agentproto.Request, now topology.Ins
 	}
 	awaited = awaited || request.ShutDownLSN != r.latest.ShutDownLSN || request.Unchosen != r.latest.Unchosen
 	request.Problem = strings.ToValidUTF8(request.Problem[:min(len(request.Problem), maxAgentProblem)], "")
+	if !request.AwaitsWAL {
+		r.awaitsWAL = 0
+	} else if r.awaitsWAL == 0 {
+		r.awaitsWAL = now
+	}
 	r.heardAt, r.latest = now, request
 	if request.Demoted {
 		r.demotedAt = now

@@ -47,6 +47,8 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		response.Losses = in.listLossesForAgent() // the agent may start a server that has missed an earlier change
 		if in.mayResumeDuringFailover(n, request) {
 			response.Resume = max(in.oldLeaderFlushLSN(), n.wroteOn(c.Timeline))
+		} else if in.mayResumeWithoutRecord(n, request) {
+			response.Resume = in.withStoredLeader().findRequiredWAL(n)
 		}
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" && !in.isResumeBlockedByRival() {
@@ -60,12 +62,30 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	return response
 }
 
-// mayResumeDuringFailover reports whether a former leader with a locked catalog may start as the leader again. Its
-// followers usually hold the same lock, so that no server can be promoted. A promotion would wait for its lease.
+// isStuckAsFollower reports whether n answers no health check until it leads, or gets WAL from a leader.
+func isStuckAsFollower(n *Node, request agentproto.Request) bool {
+	return (request.StuckOnLock || request.AwaitsWAL) && !n.isReachable()
+}
+
+// mayResumeWithoutRecord reports whether a single proxy lets the stored leader start as the leader, although it cannot
+// record that server before it responds. See planResumeStoredLeader.
+func (in *Input) mayResumeWithoutRecord(n *Node, request agentproto.Request) bool {
+	switch timeline := in.storedTimeline(); {
+	case in.Decree.Epoch != 0 || timeline == 0 || request.Resume != timeline || !isStuckAsFollower(n, request):
+		return false
+	case n.Address != in.Stored.Leader || n.Dead:
+		return false
+	}
+	leads := func(o Node) bool { return in.inCluster(&o) && !o.Follower && !o.Dead }
+	return !slices.ContainsFunc(in.Nodes, leads) && in.withStoredLeader().explainOutdatedRecord() == ""
+}
+
+// mayResumeDuringFailover reports whether a former leader that is stuck as a follower may start as the leader again. Its
+// followers are often stuck too, so that no server can be promoted. A promotion would wait for its lease.
 func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bool {
 	c := in.Decree.Change
 	switch {
-	case !request.StuckOnLock || n.isReachable() || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
+	case !isStuckAsFollower(n, request) || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
 		return false
 	case c.Phase != Fence || c.End == 0 || c.Adopt != "" || in.findBlockingRival() != nil: // without End, its WAL cannot be checked
 		return false

@@ -9,7 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
+func TestOnlyALeaderThatIsStuckAsAFollowerResumesDuringAFailover(t *testing.T) {
 	type request = agentproto.Request
 	for name, c := range map[string]struct {
 		prepare func(*Input, *request)
@@ -19,6 +19,7 @@ func TestOnlyALeaderWithLockedLoginsResumesDuringAFailover(t *testing.T) {
 		"a follower has more":        {func(in *Input, _ *request) { in.Nodes[1].Received = 2000 }, 2000},
 		"it has written more since":  {func(in *Input, _ *request) { in.Nodes[0].Wrote = 3000 }, 3000},
 		"unflushed WAL":              {func(in *Input, _ *request) { in.Acked = []lsn.Position{{Timeline: 2, LSN: 4000}} }, 1000},
+		"it awaits WAL":              {func(_ *Input, r *request) { r.StuckOnLock, r.AwaitsWAL = false, true }, 1000},
 		"not locked":                 {prepare: func(_ *Input, r *request) { r.StuckOnLock = false }},
 		"an earlier timeline":        {prepare: func(_ *Input, r *request) { r.Resume = 1 }},
 		"locked in another database": {prepare: func(in *Input, _ *request) { in.Nodes[0].Failed = "" }},
@@ -58,6 +59,57 @@ func TestFollowerThatKeepsALockIsLeftToAnOperator(t *testing.T) {
 			if advice := in.adviseOnBlockedStep(Step{Phase: phase, Blocked: true}); strings.Contains(advice, "Locked catalogs") != stuck {
 				t.Errorf("stuck = %t, phase %v: %q", stuck, phase, advice)
 			}
+		}
+	}
+}
+
+func TestSingleProxyLetsAStoredLeaderThatAwaitsWALResume(t *testing.T) {
+	type request = agentproto.Request
+	for name, c := range map[string]struct {
+		prepare func(*Input, *request)
+		want    lsn.LSN
+	}{
+		"it awaits WAL":             {func(*Input, *request) {}, 1000},
+		"a follower has more":       {func(in *Input, _ *request) { in.Nodes[2].Received = 2000 }, 2000},
+		"it is still recovering":    {prepare: func(_ *Input, r *request) { r.AwaitsWAL = false }},
+		"an earlier timeline":       {prepare: func(_ *Input, r *request) { r.Resume = 1 }},
+		"another server has led":    {prepare: func(in *Input, _ *request) { in.Stored.Leader = "n2:5432" }},
+		"nothing is stored":         {prepare: func(in *Input, _ *request) { in.Stored = nil }},
+		"a follower is unreachable": {prepare: func(in *Input, _ *request) { in.Nodes[2].Failed = "timeout" }},
+		"another server leads":      {prepare: func(in *Input, _ *request) { in.Nodes[2].Follower = false }},
+		"a later timeline":          {prepare: func(in *Input, _ *request) { in.Nodes[2].Timeline = 3 }},
+		"a successor has restarted": {prepare: func(in *Input, _ *request) { in.Nodes[2].wouldResume = 3 }},
+		"dead":                      {prepare: func(in *Input, _ *request) { in.Nodes[0].Dead = true }},
+	} {
+		in, r := newAgentInput(), request{Resume: 2, AwaitsWAL: true}
+		in.Decree, in.Stored = Decree{}, &StoredSync{System: 1, Leader: "n1:5432", Timeline: 2}
+		in.Nodes[0], in.Nodes[1].Received = Node{Address: "n1:5432", Failed: "starting"}, 1000
+		c.prepare(in, &r)
+		if got := in.buildAgentResponse(&in.Nodes[0], r, 0).Resume; got != c.want {
+			t.Errorf("%s: it may resume with the WAL up to %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestFollowerThatAwaitsWALIsRejoined(t *testing.T) {
+	for name, c := range map[string]struct {
+		prepare func(*Input, *Node)
+		want    bool
+	}{
+		"for long":            {func(*Input, *Node) {}, true},
+		"briefly":             {prepare: func(_ *Input, n *Node) { n.awaitsWAL = secondsAfterStart(90) }},
+		"it is only down":     {prepare: func(_ *Input, n *Node) { n.awaitsWAL = 0 }},
+		"it answers again":    {prepare: func(_ *Input, n *Node) { n.Failed, n.Streaming = "", true }},
+		"a new leader":        {prepare: func(in *Input, _ *Node) { in.Since = secondsAfterStart(90) }},
+		"the leader was down": {prepare: func(in *Input, _ *Node) { in.Nodes[0].Recovered = secondsAfterStart(90) }},
+		"the leader is down":  {prepare: func(in *Input, _ *Node) { in.Nodes[0].Failed = "timeout" }},
+	} {
+		in := newAgentInput()
+		n := &in.Nodes[1]
+		n.Failed, n.Streaming, n.awaitsWAL = "starting", false, secondsAfterStart(60)
+		c.prepare(in, n)
+		if why := in.explainAgentRejoin(n); (why != "") != c.want {
+			t.Errorf("%s: %q", name, why)
 		}
 	}
 }

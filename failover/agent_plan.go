@@ -80,14 +80,18 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	if n.insideRecord && n.isReachable() { // its WAL receiver may count as streaming
 		return "the server " + splitRecordProblem
 	}
-	if !n.isReachable() || !n.Follower || n.Streaming || n.isReplayHeldOnPurpose() || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
-		return ""
-	}
 	// A leader that has refused this proxy's login may have been restored, and must not be copied over its followers.
-	if leader := in.nodeAt(in.Decree.Leader); leader == nil || !in.hasLeaderAnsweredSince(leader.Recovered+topology.Instant(in.Timeout/3)) {
+	leader := in.nodeAt(in.Decree.Leader)
+	if leader == nil || !in.hasLeaderAnsweredSince(leader.Recovered+topology.Instant(in.Timeout/3)) {
 		return ""
 	}
 	limit := stalledFollowerTimeouts * in.Timeout
+	if n.isAwaitingWAL() && in.Now.Since(max(n.awaitsWAL, leader.Recovered, in.Since)) >= limit {
+		return "the server " + awaitsWALProblem
+	}
+	if !n.isReachable() || !n.Follower || n.Streaming || n.isReplayHeldOnPurpose() || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
+		return ""
+	}
 	if n.Timeline < in.Decree.Timeline {
 		limit = 2 * in.Timeout // it may have diverged from a timeline before the latest
 	}
@@ -121,6 +125,7 @@ type agentRecord struct {
 	led           leadership       // see Node.agentLed
 	stopOrderedAt topology.Instant // see Node.stopOrderedAt
 	demotedAt     topology.Instant // when a request last had Demoted set
+	awaitsWAL     topology.Instant // see Node.awaitsWAL
 
 	leaseUntil    topology.Instant // expiry of the latest lease that this proxy granted
 	leaseSequence int64            // the highest request number to which a lease was granted
@@ -141,7 +146,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
 		n.InRecovery, n.stuckOnLock, n.wouldResume = r.latest.InRecovery, r.latest.StuckOnLock, r.latest.Resume
-		n.untouched, n.noCheckpointOn = r.latest.Untouched, r.latest.NoCheckpointOn
+		n.untouched, n.noCheckpointOn, n.awaitsWAL = r.latest.Untouched, r.latest.NoCheckpointOn, r.awaitsWAL
 		n.CanShutDown, n.ShutDownLSN, n.agentHeardAt = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN, r.heardAt
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

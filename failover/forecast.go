@@ -113,6 +113,8 @@ func (in *Input) adviseOnBlockedForecast() string {
 const (
 	seeRestoreRecipe   = `see "The servers were restored from a backup" in docs/disaster-recovery.md`
 	seePromotionRecipe = `see "A server was promoted by hand or restored" in docs/disaster-recovery.md`
+	awaitsWALProblem   = "accepts no connections until it gets WAL from a leader"
+	awaitsWALAdvice    = " " + awaitsWALProblem + `: see "Many subtransactions" in docs/agent.md`
 	lockAdvice         = ` keeps a lock that it has replayed: see "Locked catalogs" in docs/failover.md`
 )
 
@@ -166,6 +168,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		advice = append(advice, "to keep "+c.Old+" as the leader, restart it "+asOwnStartRecipe)
 	} else if old != nil && !old.Dead && in.isNowFollower(old) && old.Agent {
 		advice = append(advice, "to keep "+c.Old+" as the leader, unless it was restored from a backup, restart it "+asOwnStartRecipe)
+	} else if old != nil && !old.Dead && old.isAwaitingWAL() {
+		advice = append(advice, c.Old+awaitsWALAdvice)
 	} else if old == nil || !old.Dead {
 		caveat := in.qualifyLeaderStart()
 		if old != nil && !old.isReachable() && old.Agent && old.AgentProblem != "" { // it may have refused the start
@@ -225,6 +229,9 @@ func (in *Input) adviseOnMissingOrDuplicateLeader() string {
 		return "run patronictl list to see what Patroni is waiting for"
 	}
 	for i := range in.Nodes {
+		if in.Nodes[i].isAwaitingWAL() {
+			return in.Nodes[i].Address + awaitsWALAdvice
+		}
 		if advice := in.Nodes[i].adviseOnFailedHealthCheck(); advice != "" {
 			return advice
 		}
@@ -252,6 +259,8 @@ func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 			advice = append(advice, n.Address+" has accepted writes and must not start as a follower; to rejoin it or make it the leader, "+seePromotionRecipe)
 		case n.stuckOnLock:
 			advice = append(advice, n.Address+lockAdvice)
+		case n.isAwaitingWAL():
+			advice = append(advice, n.Address+awaitsWALAdvice)
 		default:
 			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), "start "+n.Address))
 		}

@@ -141,6 +141,7 @@ type Node struct {
 	InRecovery    bool             // the agent reports that the server runs as a follower
 	demoted       bool             // its agent has reported agentproto.Request.Demoted since the server last led
 	stuckOnLock   bool             // see agentproto.Request.StuckOnLock
+	awaitsWAL     topology.Instant // since when its agent has reported agentproto.Request.AwaitsWAL; 0 if it does not
 	CanShutDown   bool             // the agent can shut the server down for a switchover
 	ForeignWAL    bool             // the agent reports that the archive has WAL that the leader did not write
 	agentHeardAt  topology.Instant // when the agent's latest request arrived
@@ -169,6 +170,9 @@ func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 
 // awaitsFirstHealthCheck reports whether no health check has succeeded or failed yet.
 func (n *Node) awaitsFirstHealthCheck() bool { return n.Seen == 0 && n.Failed == "" }
+
+// isAwaitingWAL reports whether the server accepts no connections until it streams from a leader.
+func (n *Node) isAwaitingWAL() bool { return n.awaitsWAL != 0 && !n.isReachable() }
 
 // isReplayHeld reports whether replay stands still for a reason that is no fault of the follower. It then
 // ignores a new primary_conninfo, and does not reconnect its WAL receiver.

@@ -85,6 +85,8 @@ func (in *Input) adviseOnBlockedPromotion() string {
 		return c.adviseOnRestoredTarget(n)
 	case n.stuckOnLock:
 		return n.Address + lockAdvice
+	case n.isAwaitingWAL():
+		return n.Address + awaitsWALAdvice
 	case n.isReachable() && n.Refused[PromoteNode] != "":
 		return fmt.Sprintf("read the log of %s; if its promotion has not begun, run SELECT pg_promote() there as a superuser", n.Address)
 	}

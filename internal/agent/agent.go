@@ -91,6 +91,7 @@ func Run(ctx context.Context, o Options) error {
 	all.Go(func() { repairs.run(ctx) })
 	all.Go(func() { a.runSelfTests(ctx) })
 	all.Go(func() { a.runOtherServerChecks(ctx) })
+	all.Go(func() { a.runWALWaitChecks(ctx) })
 	all.Go(func() { a.runArchiveChecks(ctx) })
 	all.Go(func() { a.runArchiver(ctx) })
 	all.Go(func() { a.runArchiveCommands(ctx) })

@@ -33,6 +33,7 @@
 //	repair.go   carrying out repairs
 //	shutdown.go stopping a leader
 //	locks.go    noticing that a catalog lock blocks a server in recovery
+//	wal_wait.go noticing a follower that accepts no connections until it gets WAL
 //	start.go    checking that a start as a follower discards no commit
 //	start_command.go  running agent.start_command
 //	skipped_wal.go  noticing that a former leader has followed without its own WAL

@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -15,21 +16,12 @@ import (
 // A server in recovery keeps the locks of a crashed leader's unfinished transactions, until it gets the WAL that
 // ends them. With a lock on a catalog it answers no new connection, so only its process titles show the cause.
 
-var (
-	waitingClientTitle     = regexp.MustCompile(`[)\]] [^(\[]+ waiting[ \x00]*$`)
-	streamingReceiverTitle = regexp.MustCompile(`: walreceiver +streaming `)
-)
+var waitingClientTitle = regexp.MustCompile(`[)\]] [^(\[]+ waiting[ \x00]*$`)
 
 // isStuckOnLock reports whether a client waits for a lock, while the server receives no WAL that could release it.
-func isStuckOnLock(postmaster int) (stuck bool) {
-	for _, child := range pgproc.ListChildren(postmaster) {
-		title := pgproc.ReadTitle(child)
-		if streamingReceiverTitle.MatchString(title) {
-			return false
-		}
-		stuck = stuck || waitingClientTitle.MatchString(title)
-	}
-	return stuck
+func isStuckOnLock(postmaster int) bool {
+	waits := func(child int) bool { return waitingClientTitle.MatchString(pgproc.ReadTitle(child)) }
+	return !pgproc.IsStreaming(postmaster) && slices.ContainsFunc(pgproc.ListChildren(postmaster), waits)
 }
 
 // wasRecentlyStuckOnLock looks at the server again. With a lock_timeout, each client waits only briefly, so an earlier look counts too.

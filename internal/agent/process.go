@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -36,14 +37,8 @@ func readFileID(path string) (fileID, error) {
 
 // findServerProcesses returns the processes of the directory's server, including backends that have
 // outlived their postmaster.
-func (d directory) findServerProcesses() (pids []int) {
-	entries, _ := os.ReadDir("/proc") // a partial list is still useful
-	for _, e := range entries {
-		if pid, err := strconv.Atoi(e.Name()); err == nil && d.isServerProcess(pid) {
-			pids = append(pids, pid)
-		}
-	}
-	return pids
+func (d directory) findServerProcesses() []int {
+	return slices.DeleteFunc(pgproc.List(), func(pid int) bool { return !d.isServerProcess(pid) })
 }
 
 // isServerProcess reports whether a process is a PostgreSQL process that works in the directory.

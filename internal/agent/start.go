@@ -72,15 +72,14 @@ func hasRunSince(data string, at time.Time) bool {
 	return err == nil && info.ModTime().After(at)
 }
 
-// startAsFollower stops waiting for the server once it may lead again. As a follower it may never accept connections: after
-// a crash in a transaction with many subtransactions, it waits for WAL that only a leader can write.
+// startAsFollower stops waiting for the server once it may lead again, or needs another repair to accept connections.
 func (r *repairer) startAsFollower(ctx context.Context, leader string) error {
 	waiting, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
 		for waiting.Err() == nil {
 			s, changed := r.snapshot()
-			if s.order.Resume != 0 && s.server.pid != 0 {
+			if (s.order.Resume != 0 || s.awaitsWAL) && s.server.pid != 0 {
 				stop()
 			}
 			sleep(waiting, s.timeout, changed)

@@ -53,6 +53,7 @@ type state struct {
 	resume       uint32 // see agentproto.Request.Resume
 	demoted      bool   // see agentproto.Request.Demoted
 	stuckOnLock  bool   // see agentproto.Request.StuckOnLock
+	awaitsWAL    bool   // see agentproto.Request.AwaitsWAL
 	wasRival     bool
 	untouchedPID int // the postmaster for which agentproto.Request.Untouched holds, or 0
 
@@ -214,6 +215,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
 	} else {
 		r.InRecovery, r.Demoted = s.verified && s.server.ready, s.verified && s.demoted
+		r.AwaitsWAL = s.verified && s.awaitsWAL && !s.server.ready
 		r.Untouched = r.InRecovery && s.server.pid == s.untouchedPID
 	}
 	if s.verified && s.server.system != 0 {

@@ -73,6 +73,8 @@ type Request struct {
 	NoCheckpointOn *uint32 `json:"no_checkpoint_on,omitempty"`
 	// StuckOnLock is set if a client waits for a lock that the server has replayed, and no WAL arrives that could release it.
 	StuckOnLock bool `json:"stuck_on_lock,omitempty"`
+	// AwaitsWAL is set if the server runs as a follower, accepts no connections, has replayed its WAL and receives none.
+	AwaitsWAL bool `json:"awaits_wal,omitempty"`
 }
 
 // Response is a proxy's answer. Only the coordinator sets fields other than Coordinator.

@@ -11,6 +11,17 @@ import (
 	"syscall"
 )
 
+// List returns the IDs of all processes.
+func List() (all []int) {
+	entries, _ := os.ReadDir("/proc") // a partial list is still useful
+	for _, e := range entries {
+		if pid, err := strconv.Atoi(e.Name()); err == nil {
+			all = append(all, pid)
+		}
+	}
+	return all
+}
+
 // ListChildren returns the child processes of a process, oldest first.
 func ListChildren(pid int) (all []int) {
 	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid)) // empty if the process has exited
@@ -56,6 +67,24 @@ func FindAuxiliary(postmaster int, kind string) int {
 		}
 	}
 	return 0
+}
+
+var (
+	segmentInTitle         = regexp.MustCompile(`\b[0-9A-F]{8}([0-9A-F]{16})\b`)
+	streamingReceiverTitle = regexp.MustCompile(`: walreceiver +streaming `)
+)
+
+// ParseSegment returns the WAL segment that the title of a startup process names, without its timeline, or "".
+func ParseSegment(title string) string {
+	if m := segmentInTitle.FindStringSubmatch(title); m != nil {
+		return m[1]
+	}
+	return ""
+}
+
+// IsStreaming reports whether the title of the postmaster's WAL receiver says that it streams.
+func IsStreaming(postmaster int) bool {
+	return streamingReceiverTitle.MatchString(ReadTitle(FindAuxiliary(postmaster, "walreceiver")))
 }
 
 // StopArchiver is for a server that is about to be stopped. Its archiver, even a suspended one, finishes

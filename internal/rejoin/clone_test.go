@@ -1,11 +1,15 @@
 package rejoin
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
@@ -81,4 +85,23 @@ func TestNewServerKeepsFilesThatWereAddedDuringTheCopy(t *testing.T) {
 	for _, name := range []string{"server.key", "conf.d/own", "conf.d/copied", "PG_VERSION", "base"} {
 		mustValue(os.Stat(j.path(name)))
 	}
+}
+
+func TestCloneDuringManySubtransactionsSucceeds(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	batch, err := pgx.Connect(t.Context(), s.leader.URL("postgres"))
+	must(t, err)
+	defer batch.Close(context.Background())
+	_, err = batch.Exec(t.Context(), `BEGIN; CREATE TABLE batch (k int);
+ DO $$BEGIN FOR i IN 1..100 LOOP BEGIN INSERT INTO batch VALUES (i); EXCEPTION WHEN unique_violation THEN END; END LOOP; END$$`)
+	must(t, err)
+	r := s.newRejoin()
+	r.Timeout = 10 * time.Second
+	must(t, r.Clone(soon(t), CloneOptions{Replace: true}))
+	if got := tryQuery(s.node, "SELECT 1"); !strings.Contains(got, "57P03") || !strings.Contains(s.log.String(), "accepts no connections yet") {
+		t.Errorf("the server answers %q, or the warning is missing", got)
+	}
+	_, err = batch.Exec(t.Context(), "COMMIT; CHECKPOINT")
+	must(t, err)
+	s.checkFollows()
 }

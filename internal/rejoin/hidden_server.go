@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 )
 
 // The process ID in postmaster.pid means nothing outside the server's PID namespace, so a server in
@@ -98,9 +100,12 @@ func hasHiddenWriter(dir string) bool {
 // program that the server runs inherits its files, and can outlive it.
 func isOpenInThisNamespace(f *os.File) bool {
 	file, err := f.Stat()
-	return err == nil && slices.ContainsFunc(listProcesses(), func(pid int) bool {
+	return err == nil && slices.ContainsFunc(pgproc.List(), func(pid int) bool {
+		if pid == os.Getpid() || isInOtherPIDNamespace(pid) {
+			return false
+		}
 		descriptors, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/fd/*") // the pattern is valid
-		return pid != os.Getpid() && !isInOtherPIDNamespace(pid) && slices.ContainsFunc(descriptors, func(path string) bool {
+		return slices.ContainsFunc(descriptors, func(path string) bool {
 			if target, _ := os.Readlink(path); filepath.Base(target) != file.Name() { // Stat could hang on a network file system
 				return false
 			}

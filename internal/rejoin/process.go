@@ -165,20 +165,10 @@ func (h *localServer) killOrphans(ctx context.Context) error {
 
 // listServerProcesses returns the PostgreSQL processes that are known to run in the data directory.
 func (h *localServer) listServerProcesses() []int {
-	return slices.DeleteFunc(listProcesses(), func(pid int) bool {
+	return slices.DeleteFunc(pgproc.List(), func(pid int) bool {
 		yes, _ := checkServerProcess(pid, h.data)
 		return !yes
 	})
-}
-
-func listProcesses() (all []int) {
-	entries, _ := os.ReadDir("/proc") // without /proc, PostgreSQL's own check remains
-	for _, e := range entries {
-		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			all = append(all, pid)
-		}
-	}
-	return all
 }
 
 // waitFor polls a condition for up to 30 seconds, and reports whether it became true.

@@ -81,7 +81,7 @@ func (s *leaderConn) findWALToReceive(ctx context.Context) (lsn.LSN, error) {
 }
 
 // startServer starts the server with the given command-line options, or else its previous ones, and
-// waits until it accepts connections.
+// waits until it accepts connections, or streams and has nothing left to replay.
 func (h *localServer) startServer(ctx context.Context, options string) error {
 	if err := h.killOrphans(ctx); err != nil {
 		return err
@@ -108,7 +108,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		}
 	}()
 	replayed := h.watchReplay()
-	return h.waitWhileProgressing(ctx, func() (bool, progress, error) {
+	failure := h.waitWhileProgressing(ctx, func() (bool, progress, error) {
 		select {
 		case <-ended:
 			return true, progress{}, err
@@ -116,17 +116,20 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 			return false, progress{segments: replayed()}, nil
 		}
 	})
+	if errors.Is(failure, errNoProgress) && pgproc.IsStreaming(h.postmasterPID()) {
+		h.Log.Warn("the server streams, but accepts no connections yet; a transaction with many subtransactions on the leader causes that until it ends", "data", h.data)
+		return nil
+	}
+	return failure
 }
-
-var segmentInTitle = regexp.MustCompile(`\b[0-9A-F]{8}([0-9A-F]{16})\b`)
 
 // watchReplay returns a function that says how many WAL segments the server has been seen to ask for.
 // The process title itself also changes while the server tries one segment again and again.
 func (h *localServer) watchReplay() func() int {
 	seen := make(map[string]bool)
 	return func() int {
-		if m := segmentInTitle.FindStringSubmatch(h.processTitle("startup")); m != nil {
-			seen[m[1]] = true
+		if segment := pgproc.ParseSegment(h.processTitle("startup")); segment != "" {
+			seen[segment] = true
 		}
 		return len(seen)
 	}
@@ -149,6 +152,8 @@ type progress struct {
 	segments int     // see watchReplay
 }
 
+var errNoProgress = errors.New("no progress")
+
 // waitWhileProgressing polls the given function until it returns true. It fails if that function
 // fails, or if the server makes no progress for longer than the configured timeout.
 func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (bool, progress, error)) error {
@@ -162,7 +167,7 @@ func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (boo
 			last, changed = now, time.Now()
 		}
 		if err == nil && time.Since(changed) > h.Timeout {
-			err = fmt.Errorf("no progress for %v", h.Timeout)
+			err = fmt.Errorf("%w for %v", errNoProgress, h.Timeout)
 		}
 		if err != nil {
 			return fmt.Errorf("%w; last message in %s: %s", err, h.logFile(), h.lastLoggedError())
