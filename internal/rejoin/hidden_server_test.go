@@ -38,6 +38,7 @@ func TestServerInAnotherContainerIsLeftAlone(t *testing.T) {
 	if _, err := os.Stat(s.path("postmaster.pid")); err == nil {
 		t.Error("postmaster.pid still names another process")
 	}
+	must(t, h.writeFile(s.path("postmaster.pid"), []byte("1\n")))
 	must(t, r.Follow(soon(t), ""))
 	s.checkFollows()
 }

@@ -55,6 +55,21 @@ func TestScriptIsNoServerProcess(t *testing.T) {
 	}
 }
 
+func TestCopyKeepsTheSocketLockOfItsRunningOriginal(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	r, sockets := s.newRejoin(), t.TempDir()
+	h, original := mustValue(r.locateServer(soon(t))), &localServer{data: s.leader.DataDir()}
+	lock := fmt.Appendf(nil, "%d\n%s\n0\n5432\n%s\n", original.postmasterPID(), original.data, sockets)
+	socketLock := filepath.Join(sockets, ".s.PGSQL.5432.lock")
+	must(t, h.writeFile(s.path("postmaster.pid"), lock))
+	must(t, os.WriteFile(socketLock, lock, 0o600))
+	must(t, PrepareStart(soon(t), r))
+	if _, err := os.Stat(socketLock); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestStaleLockFilesInEverySocketDirectoryAreRemoved(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t, pgcluster.Options{})
