@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"net"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -56,15 +57,13 @@ func ParseConninfo(text string) (Conninfo, error) {
 		parse = parseURI
 	}
 	c, err := parse(text)
-	if err != nil && c.Get("sslmode") == "" {
-		for _, mode := range []string{"verify-full", "verify-ca", "require"} {
-			if strings.Contains(text, mode) {
-				return append(c, Keyword{"sslmode", mode}), err
-			}
-		}
+	if m := demandForTLS.FindStringSubmatch(text); err != nil && c.Get("sslmode") == "" && m != nil {
+		c = append(c, Keyword{"sslmode", m[1]})
 	}
 	return c, err
 }
+
+var demandForTLS = regexp.MustCompile(`sslmode\W*(verify-full|verify-ca|require)`)
 
 func parseKeywords(text string) (c Conninfo, firstErr error) {
 	for rest := strings.TrimLeft(text, whiteSpace); rest != ""; rest = strings.TrimLeft(rest, whiteSpace) {

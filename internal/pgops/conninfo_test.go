@@ -82,6 +82,8 @@ func TestInvalidConninfoKeepsItsDemandForTLS(t *testing.T) {
 		"postgres://u:%zz@a?sslmode=require":             "require",
 		"host a sslmode=disable channel_binding=require": "disable",
 		"host=a oops": "",
+		"host a require_auth=none password=required":     "",
+		"host=a sslmode: 'require":                       "require",
 		"host=a application_name=verify-full password=x": "",
 	} {
 		if c, _ := ParseConninfo(text); c.Get("sslmode") != want {
