@@ -46,7 +46,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		response.TargetLost = c != nil && c.Phase == Promotion && in.isTargetLost(in.nodeAt(c.Target))
 		response.Losses = in.listLossesForAgent() // the agent may start a server that has missed an earlier change
 		if in.mayResumeDuringFailover(n, request) {
-			response.Resume = max(in.oldLeaderFlushLSN(), n.wroteOn(c.Timeline))
+			response.Resume = in.findRequiredWALOfOldLeader(n)
 		} else if in.mayResumeWithoutRecord(n, request) {
 			response.Resume = in.withStoredLeader().findRequiredWAL(n)
 		}
@@ -87,7 +87,7 @@ func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bo
 	switch {
 	case !isStuckAsFollower(n, request) || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
 		return false
-	case c.Phase != Fence || c.End == 0 || c.Adopt != "" || in.findBlockingRival() != nil: // without End, its WAL cannot be checked
+	case c.Phase != Fence || c.Adopt != "" || in.findBlockingRival() != nil:
 		return false
 	}
 	return in.explainAgentFence(n, c.Timeline, in.Now) == ""
@@ -110,6 +110,20 @@ func (in *Input) findRequiredWAL(leader *Node) (end lsn.LSN) {
 		}
 	}
 	return end
+}
+
+// findRequiredWALOfOldLeader is findRequiredWAL for a leader that a failover is about to replace.
+func (in *Input) findRequiredWALOfOldLeader(old *Node) lsn.LSN {
+	c := in.Decree.Change
+	if c.End != 0 {
+		return max(in.oldLeaderFlushLSN(), old.wroteOn(c.Timeline))
+	}
+	before := *in // the proxies have restarted, so only the followers know
+	before.Decree.Leader, before.Decree.Change = c.Old, nil
+	if before.explainOutdatedRecord() != "" {
+		return 0
+	}
+	return before.findRequiredWAL(old)
 }
 
 // wroteOn returns the highest LSN that this proxy has seen n write on the timeline, or 0.

@@ -24,14 +24,20 @@ func TestOnlyALeaderThatIsStuckAsAFollowerResumesDuringAFailover(t *testing.T) {
 		"an earlier timeline":        {prepare: func(_ *Input, r *request) { r.Resume = 1 }},
 		"locked in another database": {prepare: func(in *Input, _ *request) { in.Nodes[0].Failed = "" }},
 		"another server has led":     {prepare: func(in *Input, _ *request) { in.Decree.Change.Old = "n2:5432" }},
-		"its WAL is unknown":         {prepare: func(in *Input, _ *request) { in.Decree.Change.End, in.Nodes[1].Received = 0, 500 }},
-		"it is the target":           {prepare: func(in *Input, _ *request) { in.Decree.Change.Phase, in.Decree.Change.Target = Promotion, "n1:5432" }},
-		"another is the target":      {prepare: func(in *Input, _ *request) { in.Decree.Change.Phase, in.Decree.Change.Target = Promotion, "n2:5432" }},
-		"a promotion by hand":        {prepare: func(in *Input, _ *request) { in.Nodes[1].Follower, in.Nodes[1].Timeline = false, 3 }},
-		"an adoption":                {prepare: func(in *Input, _ *request) { in.Decree.Change.Adopt = "n2:5432" }},
-		"restored":                   {prepare: func(in *Input, _ *request) { in.Decree.Change.Restored = restoreSeen }},
-		"dead":                       {prepare: func(in *Input, _ *request) { in.Nodes[0].Dead = true }},
-		"no leader change":           {prepare: func(in *Input, _ *request) { in.Decree.Change = nil }},
+		"its WAL is unknown": {prepare: func(in *Input, _ *request) {
+			in.Decree.Change.End, in.Nodes[1].Received, in.Nodes[2].Failed = 0, 500, "timeout"
+		}},
+		"only its followers know": {func(in *Input, _ *request) { in.Decree.Change.End, in.Nodes[1].Received = 0, 500 }, 500},
+		"one of them has led since": {prepare: func(in *Input, _ *request) {
+			in.Decree.Change.End, in.Nodes[1].Received, in.Nodes[2].wouldResume = 0, 500, 3
+		}},
+		"it is the target":      {prepare: func(in *Input, _ *request) { in.Decree.Change.Phase, in.Decree.Change.Target = Promotion, "n1:5432" }},
+		"another is the target": {prepare: func(in *Input, _ *request) { in.Decree.Change.Phase, in.Decree.Change.Target = Promotion, "n2:5432" }},
+		"a promotion by hand":   {prepare: func(in *Input, _ *request) { in.Nodes[1].Follower, in.Nodes[1].Timeline = false, 3 }},
+		"an adoption":           {prepare: func(in *Input, _ *request) { in.Decree.Change.Adopt = "n2:5432" }},
+		"restored":              {prepare: func(in *Input, _ *request) { in.Decree.Change.Restored = restoreSeen }},
+		"dead":                  {prepare: func(in *Input, _ *request) { in.Nodes[0].Dead = true }},
+		"no leader change":      {prepare: func(in *Input, _ *request) { in.Decree.Change = nil }},
 	} {
 		in, r := newAgentInput(), request{Resume: 2, StuckOnLock: true}
 		in.setChange(Failover, Fence, "")
@@ -87,6 +93,26 @@ func TestSingleProxyLetsAStoredLeaderThatAwaitsWALResume(t *testing.T) {
 		c.prepare(in, &r)
 		if got := in.buildAgentResponse(&in.Nodes[0], r, 0).Resume; got != c.want {
 			t.Errorf("%s: it may resume with the WAL up to %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestFailoverWaitsUntilTheOtherProxiesCanSeeAResumedLeader(t *testing.T) {
+	for name, c := range map[string]struct {
+		prepare func(old *Node)
+		want    bool
+	}{
+		"a moment ago":     {func(*Node) {}, true},
+		"long ago":         {prepare: func(old *Node) { old.LedSince = secondsAfterStart(90) }},
+		"it is a follower": {prepare: func(old *Node) { old.Follower = true }},
+		"it has lost WAL":  {prepare: func(old *Node) { old.Regressed = true }},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Nodes[0].LedSince = in.Now
+		c.prepare(&in.Nodes[0])
+		if _, waits := in.planWaitForOldLeader(); waits != c.want {
+			t.Errorf("%s: it waits: %t", name, waits)
 		}
 	}
 }

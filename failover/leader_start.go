@@ -16,8 +16,12 @@ const oldLeaderStartTimeouts = 10
 func (in *Input) planWaitForOldLeader() (Step, bool) {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if c.Restored != "" || old == nil || old.Dead || old.isReachable() {
+	if c.Restored != "" || old == nil || old.Dead {
 		return Step{}, false
+	}
+	if old.isReachable() {
+		return Step{Phase: Measure, Node: c.Old, Why: c.Old + " has just started, and the other proxies may not have checked it since"},
+			c.Stall == "" && in.mayStillLead(old) && in.Now.Since(max(old.Began, old.LedSince)) < in.Timeout
 	}
 	var first topology.Instant // since when a candidate has run
 	for i := range in.Nodes {
