@@ -215,7 +215,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
 	} else {
 		r.InRecovery, r.Demoted = s.verified && s.server.ready, s.verified && s.demoted
-		r.AwaitsWAL = s.verified && s.awaitsWAL && !s.server.ready
+		r.AwaitsWAL = s.verified && s.awaitsWAL
 		r.Untouched = r.InRecovery && s.server.pid == s.untouchedPID
 	}
 	if s.verified && s.server.system != 0 {

@@ -2,13 +2,14 @@ package agent
 
 import (
 	"context"
-	"errors"
+	"path/filepath"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
-	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func TestWaitForWALIsToldFromSlowRecovery(t *testing.T) {
@@ -17,13 +18,14 @@ func TestWaitForWALIsToldFromSlowRecovery(t *testing.T) {
 		looks []replayLook // a second apart
 		want  time.Duration
 	}{
-		"it waits":                 {[]replayLook{idle, idle, idle}, 2 * time.Second},
-		"it tries restore_command": {[]replayLook{busy, idle, busy, busy}, 2 * time.Second},
-		"a slow disk":              {[]replayLook{busy, busy, busy}, 0},
-		"it advances":              {[]replayLook{idle, idle, {1, "B", true}}, 0},
-		"it has restarted":         {[]replayLook{idle, idle, {2, "A", true}}, 0},
-		"it has streamed":          {[]replayLook{idle, {}, idle}, 0},
-		"no process titles":        {[]replayLook{{1, "", true}, {1, "", true}}, 0},
+		"it waits":                   {[]replayLook{idle, idle, idle}, 2 * time.Second},
+		"it tries restore_command":   {[]replayLook{busy, idle, busy, busy}, 2 * time.Second},
+		"it asks for a history file": {[]replayLook{idle, {1, "", false}, busy}, 2 * time.Second},
+		"a slow disk":                {[]replayLook{busy, busy, busy}, 0},
+		"it advances":                {[]replayLook{idle, idle, {1, "B", true}}, 0},
+		"it has restarted":           {[]replayLook{idle, idle, {2, "A", true}}, 0},
+		"it has streamed":            {[]replayLook{idle, {}, idle}, 0},
+		"no process titles":          {[]replayLook{{1, "", true}, {1, "", true}}, 0},
 	} {
 		var w walWait
 		var got time.Duration
@@ -50,17 +52,24 @@ func TestFollowerThatAcceptsNoConnectionsIsNoticed(t *testing.T) {
 	eventually(t, "the follower has a restartpoint in the transaction", func() bool {
 		return s.succeeds(1, "CHECKPOINT") && s.succeeds(1, "SELECT 1 / (redo_lsn >= '"+redo+"')::int FROM pg_control_checkpoint()")
 	})
-	must(t, n.Stop(pgcluster.Fast))
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := n.Start(ctx); !errors.Is(err, context.Canceled) {
-		t.Fatalf("the start was not left to continue: %v", err)
-	}
-	eventually(t, "it streams, and so does not wait", func() bool {
-		server := readServerState(n.DataDir())
-		return pgproc.IsStreaming(server.pid) && !server.ready && lookAtReplay(server) == replayLook{}
+	a, err := newAgent(Options{
+		Data: n.DataDir(), Node: n.Addr(), Bin: filepath.Dir(s.cluster.Program("postgres")), Connection: "user=postgres sslmode=disable", Command: n.Command,
 	})
+	must(t, err)
+	if look := lookAtReplay(readServerState(a.Data)); look != (replayLook{}) || a.isLoginTooEarly(t.Context(), time.Minute) {
+		t.Fatalf("a follower that streams and accepts connections seems to wait: %+v", look)
+	}
+
 	must(t, s.nodes[0].Kill())
-	var w walWait
-	eventually(t, "it waits for WAL", func() bool { return w.update(lookAtReplay(readServerState(n.DataDir())), time.Now()) > 0 })
+	must(t, syscall.Kill(pgproc.FindAuxiliary(readServerState(a.Data).pid, "background writer"), syscall.SIGKILL))
+	ctx, cancel := context.WithCancel(t.Context())
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	defer cancel()
+	checks.Go(func() { a.runWALWaitChecks(ctx) })
+	eventually(t, "it waits for WAL", func() bool {
+		a.observeServer()
+		now, _ := a.snapshot()
+		return now.awaitsWAL
+	})
 }
