@@ -87,7 +87,7 @@ func (b *viewBuilder) findExplainedTimeline(v *topology.View, leader *nodeRecord
 // explainUnseenLeader applies to a proxy that has just started. It returns why a node that is down may still be the
 // leader although a primary has a newer timeline, or "": a follower streams WAL from elsewhere that this primary lacks.
 func (b *viewBuilder) explainUnseenLeader(v *topology.View, incumbent *nodeRecord) string {
-	if v.History.Timeline != 0 || b.ruling != nil || !b.isAnyNodeDown() {
+	if v.History.Timeline != 0 || b.ruling != nil || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed }) {
 		return ""
 	}
 	for _, rival := range b.nodes {
@@ -114,21 +114,12 @@ func (b *viewBuilder) explainUnseenLeader(v *topology.View, incumbent *nodeRecor
 // restore has left it. It counts after all if the follower streams it, once the leader is no longer like that.
 func (b *viewBuilder) isStrayFollower(v *topology.View, leader, r *nodeRecord) bool {
 	switch {
-	case r.leader || r.position.Timeline <= b.highestTimeline, b.ruling == nil && b.mayFollowUnreachableNode(r):
+	case r.leader || r.position.Timeline <= b.highestTimeline:
 		return false
 	case leader != nil && leader.up && r.position.Timeline > leader.position.Timeline && b.hasStreamingFollowerOn(v, leader.position.Timeline):
 		return true
 	}
 	return r.stray && !r.isAdvancingByStreaming()
-}
-
-// mayFollowUnreachableNode reports whether a follower streams new WAL while this proxy cannot check some node.
-func (b *viewBuilder) mayFollowUnreachableNode(r *nodeRecord) bool {
-	return r.streamedEarlier && r.isAdvancingByStreaming() && b.isAnyNodeDown()
-}
-
-func (b *viewBuilder) isAnyNodeDown() bool {
-	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed })
 }
 
 func (r *nodeRecord) isAdvancingByStreaming() bool {

@@ -209,28 +209,6 @@ func TestFollowerOnATimelineFromTheArchiveDoesNotSupersedeTheLeader(t *testing.T
 	c.expectView("no leader: superseded down diverged")
 }
 
-func TestFollowerThatStreamsFromAnUnreachableSuccessorSupersedesAFollowedLeader(t *testing.T) {
-	for down, want := range map[bool]int{true: topology.NoLeader, false: 0} {
-		c := newFakeCluster(t, 4, lagLimits{})
-		follow := func(id int, timeline uint32, at lsn.LSN) {
-			c.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: at}, received: at, timelineFromReceiver: true, hasWALSource: true})
-		}
-		c.sampleLeader(0, 1, 500)
-		for id := 1; id < 4; id++ {
-			follow(id, 1, 500)
-		}
-		if down {
-			c.failNode(1)
-		}
-		for _, at := range []lsn.LSN{9000, 9100, 9200} {
-			follow(2, 2, at)
-		}
-		if got := c.board.View().Leader; got != want {
-			t.Errorf("a node is down: %t: leader %d, want %d", down, got, want)
-		}
-	}
-}
-
 // Such a follower may belong to a new leader that is down, until something else explains its timeline.
 func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 	for want, explain := range map[string]func(c *fakeCluster){
