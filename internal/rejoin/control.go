@@ -89,6 +89,12 @@ func parseControlData(text, backupLabel string) (c controlData, err error) {
 // timeline returns the newest timeline from which the data files may hold changes.
 func (c controlData) timeline() uint32 { return max(c.checkpointTimeline, c.minRecoveryTimeline) }
 
+// awaitsEndOfBackup reports whether the server has started from a base backup, and has not replayed to its end.
+// Its data files can then hold changes that its WAL lacks.
+func (c controlData) awaitsEndOfBackup() bool {
+	return c.fields["End-of-backup record required"] == "yes"
+}
+
 func (c controlData) hasChecksums() bool { return c.fields["Data page checksum version"] != "0" }
 
 // allowsRewind reports whether the server has logged the changes of hint bits, as pg_rewind requires.

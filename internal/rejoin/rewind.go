@@ -115,7 +115,7 @@ func (j *job) rewind(ctx context.Context) error {
 // prepareRewind keeps the diverged WAL, and brings both servers into the state that pg_rewind needs.
 // It updates d.nextOID if it has to restore WAL.
 func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMethod, replay *replayCheck) error {
-	if d.control.minRecovery > d.last.end {
+	if d.control.minRecovery > d.last.end || d.control.awaitsEndOfBackup() {
 		return cannotRewind(errors.New("the server needs WAL from an earlier leader to become consistent"))
 	}
 	err := j.keepDivergedWAL(ctx, *d)

@@ -117,6 +117,9 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		}
 	})
 	if errors.Is(failure, errNoProgress) && pgproc.IsStreaming(h.postmasterPID()) {
+		if control, err := h.readControlData(ctx); err != nil || control.awaitsEndOfBackup() {
+			return failure
+		}
 		h.Log.Warn("the server streams, but accepts no connections yet; a transaction with many subtransactions on the leader causes that until it ends", "data", h.data)
 		return nil
 	}
