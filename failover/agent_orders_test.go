@@ -117,6 +117,17 @@ func TestFailoverWaitsUntilTheOtherProxiesCanSeeAResumedLeader(t *testing.T) {
 	}
 }
 
+func TestLeaderThatAwaitsWALIsNotReplacedWithAnUnknownLoss(t *testing.T) {
+	for _, sync := range []bool{true, false} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Sync, in.Nodes[0] = sync, Node{Address: "n1:5432", Failed: "starting", Agent: true, awaitsWAL: in.Since}
+		if s, waits := in.planWaitForOldLeader(); (waits && s.Blocked) == sync {
+			t.Errorf("sync = %t: %+v, %t", sync, s, waits)
+		}
+	}
+}
+
 func TestFollowerThatAwaitsWALIsRejoined(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare func(*Input, *Node)

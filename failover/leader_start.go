@@ -34,6 +34,8 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 		return Step{}, false
 	case in.Maintenance: // its agent starts nothing
 		return Step{Phase: Maintained, Node: c.Old, Why: c.Old + " may have more WAL than its followers: start it, or end the maintenance window"}, true
+	case old.isAwaitingWAL() && c.End == 0 && !in.Sync: // it runs, and nothing would limit the loss
+		return in.newBlockedStep("%s may have more WAL than its followers, but %s", c.Old, awaitsWALProblem), true
 	case old.Agent || c.WasShutDown: // it had an agent a moment ago
 		return Step{Phase: Measure, Node: c.Old, Why: "waiting for the agent of " + c.Old + " to start it, because it may have more WAL than its followers"},
 			in.Now.Since(max(first, in.Since, in.windowSeen)) < oldLeaderStartTimeouts*in.Timeout
