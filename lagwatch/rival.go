@@ -50,7 +50,9 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	for i := range b.nodes {
 		r := &b.nodes[i]
 		if r.stray = b.isStrayFollower(v, leader, r); r.stray {
-			r.highestTimeline = 0
+			if r.highestTimeline = 0; b.mayFollowUnseenSuccessor(v, r, explained) {
+				b.unexplainedTimeline = max(b.unexplainedTimeline, r.position.Timeline)
+			}
 		} else if r.hasUnexplainedTimeline(v, explained) {
 			if b.unexplainedTimeline = max(b.unexplainedTimeline, r.position.Timeline); leader == nil {
 				continue // its timeline counts if the server is later seen on an earlier one
@@ -87,7 +89,7 @@ func (b *viewBuilder) findExplainedTimeline(v *topology.View, leader *nodeRecord
 // explainUnseenLeader applies to a proxy that has just started. It returns why a node that is down may still be the
 // leader although a primary has a newer timeline, or "": a follower streams WAL from elsewhere that this primary lacks.
 func (b *viewBuilder) explainUnseenLeader(v *topology.View, incumbent *nodeRecord) string {
-	if v.History.Timeline != 0 || b.ruling != nil || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed }) {
+	if v.History.Timeline != 0 || b.ruling != nil || !b.isAnyNodeDown() {
 		return ""
 	}
 	for _, rival := range b.nodes {
@@ -120,6 +122,17 @@ func (b *viewBuilder) isStrayFollower(v *topology.View, leader, r *nodeRecord) b
 		return true
 	}
 	return r.stray && !r.isAdvancingByStreaming()
+}
+
+// mayFollowUnseenSuccessor reports whether a stray follower streams a timeline that no known rival has, while a node is
+// down. That node may be the new leader, or a rival. So the leader is not used until it answers, but is not given up.
+func (b *viewBuilder) mayFollowUnseenSuccessor(v *topology.View, r *nodeRecord, explained uint32) bool {
+	streams := r.hasSteadyReceiver() || r.streamedEarlier && r.isAdvancingByStreaming()
+	return r.up && r.belongsToCluster(v) && r.position.Timeline > explained && streams && b.isAnyNodeDown()
+}
+
+func (b *viewBuilder) isAnyNodeDown() bool {
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.up && !r.removed })
 }
 
 func (r *nodeRecord) isAdvancingByStreaming() bool {

@@ -209,6 +209,43 @@ func TestFollowerOnATimelineFromTheArchiveDoesNotSupersedeTheLeader(t *testing.T
 	c.expectView("no leader: superseded down diverged")
 }
 
+// Node 0 leads and node 3 follows it, while node 2 streams timeline 2 from node 1.
+func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after func(*fakeCluster)
+		want          int
+	}{
+		"it stays unreachable":       {want: topology.NoLeader},
+		"it has every commit":        {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 500); c.sampleLeader(0, 1, 500) }, want: 1},
+		"it lacks commits":           {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 300); c.sampleLeader(0, 1, 500) }, want: 0},
+		"its follower is stopped":    {after: func(c *fakeCluster) { c.failNode(2) }, want: 0},
+		"it was passed over earlier": {before: func(c *fakeCluster) { c.sampleLeader(1, 2, 9000, 300); c.sampleLeader(0, 1, 500) }, want: 0},
+		"it is none of the nodes":    {after: func(c *fakeCluster) { c.sampleFollower(1, 1, 500) }, want: 0},
+	} {
+		f := newFakeCluster(t, 4, lagLimits{})
+		follow := func(id int, timeline uint32, at lsn.LSN) {
+			f.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: at}, received: at, timelineFromReceiver: true, hasWALSource: true})
+		}
+		f.sampleLeader(0, 1, 500)
+		for id := 1; id < 4; id++ {
+			follow(id, 1, 500)
+		}
+		if c.before != nil {
+			c.before(f)
+		}
+		f.failNode(1)
+		for _, at := range []lsn.LSN{9000, 9100, 9200} {
+			follow(2, 2, at)
+		}
+		if c.after != nil {
+			c.after(f)
+		}
+		if got := f.board.View().Leader; got != c.want {
+			t.Errorf("%s: leader %d, want %d", name, got, c.want)
+		}
+	}
+}
+
 // Such a follower may belong to a new leader that is down, until something else explains its timeline.
 func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 	for want, explain := range map[string]func(c *fakeCluster){

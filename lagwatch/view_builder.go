@@ -553,7 +553,7 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 	case r.leader && b.contested:
 		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one", b.highestTimeline, b.rivalTimeline)
 	case r.leader && r.position.Timeline < b.unexplainedTimeline:
-		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d without a follower, but a follower has timeline %d", r.position.Timeline, b.unexplainedTimeline)
+		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but a follower has timeline %d: make every node reachable, or stop that follower if its WAL may be lost", r.position.Timeline, b.unexplainedTimeline)
 	case r.leader && r.position.Timeline > b.highestTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but lacks commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
 	case r.leader && b.disputed:
