@@ -431,6 +431,29 @@ func testRejoinAfterShortRecovery(t *testing.T, recoveredLeads bool) {
 	}
 }
 
+// Its files may have changes that its WAL lacks, and pg_rewind would keep them.
+func TestServerBeforeTheEndOfItsBackupIsNotRewound(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, nil)
+	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, old, "CHECKPOINT")
+	label := query(t, old, `SELECT format(E'START WAL LOCATION: %s (file %s)\nCHECKPOINT LOCATION: %s\nBACKUP METHOD: streamed\nBACKUP FROM: primary\n',
+ redo_lsn, redo_wal_file, checkpoint_lsn) FROM pg_control_checkpoint()`)
+	u.insert(old, "shared")
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	u.insert(old, "alone")
+	u.awaitRows(n, old)
+	must(t, errors.Join(n.Stop(pgcluster.Fast), old.Kill(), n.WriteFile("backup_label", []byte(label))))
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := n.Start(ctx); !errors.Is(err, context.Canceled) {
+		t.Fatalf("the start was not left to continue: %v", err)
+	}
+	eventually(t, "the recovery has begun", func() bool { _, err := os.Stat(filepath.Join(n.DataDir(), "backup_label.old")); return err == nil })
+	u.rejoin(u.newRejoin(n, leader), n, leader, "copied a base backup")
+}
+
 // PostgreSQL ends the reason with a newline of its own after a recovery to a time or an LSN.
 func TestHistoryIsCutWhereTheNextFileContinued(t *testing.T) {
 	for _, second := range []string{"1\t0/3000000\tno recovery target specified\n", "1\t0/3000000\tbefore LSN 0/3000000\n\n"} {
