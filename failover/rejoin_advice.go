@@ -34,6 +34,8 @@ func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
 		return "someone has promoted it, and it may have commits that no other server has; " + seePromotionRecipe
 	case in.wasRival(n):
 		return "it has accepted writes beside the leader, so start it as a follower only after a rejoin; " + RejoinCommand(n.Address, leader)
+	case n.isStartingOrStopping() && n.Agent:
+		return `it is starting or stopping; if that lasts, read its log, and see "Many subtransactions" in docs/agent.md`
 	case n.Agent && in.Mode == Promote && in.Maintenance:
 		return "its agent will start the server after the maintenance window"
 	case n.Agent && in.Mode == Promote:

@@ -83,7 +83,7 @@ func planRepair(s *situation) (action, string) {
 		return doNothing, ""
 	case s.busy && !s.server.writable:
 		return doNothing, ""
-	case !s.verified && (s.server.ready || s.server.pid == 0):
+	case !s.verified && (s.server.ready || s.server.pid == 0 || s.awaitsWAL):
 		return verify, ""
 	case !s.verified:
 		return doNothing, ""

@@ -78,7 +78,7 @@ func (a *agent) verifyNode(ctx context.Context) error {
 		err = a.verifyStoppedServer(ctx, &s)
 	case s.server.isProcessOne():
 		err = mismatchError{errors.New("the server is process 1, which the agent can neither fence nor restart" + containerAdvice)}
-	case !s.server.ready || s.isSuspended():
+	case !s.server.ready && (s.verified || !s.awaitsWAL), s.isSuspended(): // one that awaits WAL gets no repair without the earlier proof
 		return nil
 	case s.server.system == 0: // a leader would pass for a follower
 		err = mismatchError{fmt.Errorf("the agent cannot read global/pg_control in %s: check that file and its owner", a.Data)}
@@ -95,6 +95,9 @@ func (a *agent) verifyNode(ctx context.Context) error {
 		s.cannotFence = !s.verified
 		return s.verified != was
 	})
+	if s.awaitsWAL && before && !mayBeOtherServer(err) && !errors.As(err, new(mismatchError)) {
+		return nil // that server refuses every login
+	}
 	return err
 }
 

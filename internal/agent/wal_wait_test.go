@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"sync"
 	"syscall"
@@ -53,7 +54,7 @@ func TestFollowerThatAcceptsNoConnectionsIsNoticed(t *testing.T) {
 		return s.succeeds(1, "CHECKPOINT") && s.succeeds(1, "SELECT 1 / (redo_lsn >= '"+redo+"')::int FROM pg_control_checkpoint()")
 	})
 	a, err := newAgent(Options{
-		Data: n.DataDir(), Node: n.Addr(), Bin: filepath.Dir(s.cluster.Program("postgres")), Connection: "user=postgres sslmode=disable", Command: n.Command,
+		Data: n.DataDir(), Node: n.Addr(), Bin: filepath.Dir(s.cluster.Program("postgres")), Connection: "user=postgres sslmode=disable", Command: n.Command, Log: s.log,
 	})
 	must(t, err)
 	if look := lookAtReplay(readServerState(a.Data)); look != (replayLook{}) || a.isLoginTooEarly(t.Context(), time.Minute) {
@@ -67,9 +68,30 @@ func TestFollowerThatAcceptsNoConnectionsIsNoticed(t *testing.T) {
 	defer checks.Wait()
 	defer cancel()
 	checks.Go(func() { a.runWALWaitChecks(ctx) })
-	eventually(t, "it waits for WAL", func() bool {
-		a.observeServer()
-		now, _ := a.snapshot()
-		return now.awaitsWAL
-	})
+	awaitWait := func(what string) {
+		eventually(t, what, func() bool {
+			a.observeServer()
+			now, _ := a.snapshot()
+			return now.awaitsWAL
+		})
+	}
+	awaitWait("it waits after a crash of one process")
+
+	must(t, n.Kill())
+	eventually(t, "a stopped server does not wait", func() bool { a.observeServer(); now, _ := a.snapshot(); return !now.awaitsWAL })
+	canceled, stop := context.WithCancel(t.Context())
+	stop()
+	if err := n.Start(canceled); !errors.Is(err, context.Canceled) {
+		t.Fatalf("the start was not left to continue: %v", err)
+	}
+	awaitWait("it waits after a start")
+	for _, hasProof := range []bool{false, true} {
+		if hasProof {
+			a.claimDirectory()
+		}
+		_ = a.verifyNode(t.Context())
+		if now, _ := a.snapshot(); now.buildRequest(time.Now()).AwaitsWAL != hasProof {
+			t.Errorf("with an earlier agent's proof = %t, the report is the opposite", hasProof)
+		}
+	}
 }
