@@ -65,6 +65,9 @@ func (j *job) rewind(ctx context.Context) error {
 	}
 	how := "no rewind required"
 	method := d.chooseMethod()
+	if method != changeNothing && d.control.awaitsEndOfBackup() {
+		return cannotRewind(errors.New("the server has not reached the end of its base backup"))
+	}
 	switch method {
 	case changeNothing, truncateWAL:
 		if method == truncateWAL {
@@ -115,7 +118,7 @@ func (j *job) rewind(ctx context.Context) error {
 // prepareRewind keeps the diverged WAL, and brings both servers into the state that pg_rewind needs.
 // It updates d.nextOID if it has to restore WAL.
 func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMethod, replay *replayCheck) error {
-	if d.control.minRecovery > d.last.end || d.control.awaitsEndOfBackup() {
+	if d.control.minRecovery > d.last.end {
 		return cannotRewind(errors.New("the server needs WAL from an earlier leader to become consistent"))
 	}
 	err := j.keepDivergedWAL(ctx, *d)
