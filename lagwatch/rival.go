@@ -42,16 +42,17 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		r.outlived = r.outlived || leader.begun > r.begun
 	}
 	if leader == nil || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.removed && r.position.Timeline > leader.position.Timeline }) {
-		b.rivalTimeline = 0 // a real failover may use that number again
+		b.rivalTimeline, b.doubtedTimeline = 0, 0 // a real failover may use that number again
 	}
-	b.contested = hasRival && leader != nil && v.History.Timeline == 0 && !(b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline))
+	b.contested = hasRival && leader != nil && v.History.Timeline == 0 &&
+		(!b.wasFollowedBefore(v, leader) || !b.hasStreamingFollowerOn(v, leader.position.Timeline) || b.hasStreamingFollowerOn(v, b.rivalTimeline))
 	b.unexplainedTimeline = 0
 	explained := b.findExplainedTimeline(v, leader)
 	for i := range b.nodes {
 		r := &b.nodes[i]
 		if r.stray = b.isStrayFollower(v, leader, r); r.stray {
 			if r.highestTimeline = 0; b.mayFollowUnseenSuccessor(v, r, explained) {
-				b.unexplainedTimeline = max(b.unexplainedTimeline, r.position.Timeline)
+				b.doubtedTimeline = max(b.doubtedTimeline, r.position.Timeline)
 			}
 		} else if r.hasUnexplainedTimeline(v, explained) {
 			if b.unexplainedTimeline = max(b.unexplainedTimeline, r.position.Timeline); leader == nil {
@@ -66,6 +67,13 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		if r.system == v.System {
 			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
 		}
+	}
+	// Both timelines may have commits by now, so the doubt outlasts the answer of a server that does not take over.
+	isDoubted := func(r nodeRecord) bool {
+		return r.up && r.belongsToCluster(v) && r.position.Timeline == b.doubtedTimeline
+	}
+	if leader != nil && b.doubtedTimeline > leader.position.Timeline && slices.ContainsFunc(b.nodes, isDoubted) {
+		b.unexplainedTimeline = max(b.unexplainedTimeline, b.doubtedTimeline)
 	}
 }
 
@@ -125,9 +133,10 @@ func (b *viewBuilder) isStrayFollower(v *topology.View, leader, r *nodeRecord) b
 }
 
 // mayFollowUnseenSuccessor reports whether a stray follower streams a timeline that no known rival has, while a node is
-// down. That node may be the new leader, or a rival. So the leader is not used until it answers, but is not given up.
+// down. That node may be the new leader, or a rival. So the leader is not used, but is not given up either.
 func (b *viewBuilder) mayFollowUnseenSuccessor(v *topology.View, r *nodeRecord, explained uint32) bool {
-	streams := r.hasSteadyReceiver() || r.streamedEarlier && r.isAdvancingByStreaming()
+	starting := v.History.Timeline == 0 // the first write must not precede the proof
+	streams := starting && r.timelineFromReceiver || r.hasSteadyReceiver() || r.streamedEarlier && r.isAdvancingByStreaming()
 	return r.up && r.belongsToCluster(v) && r.position.Timeline > explained && streams && b.isAnyNodeDown()
 }
 

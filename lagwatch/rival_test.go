@@ -215,12 +215,23 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 		before, after func(*fakeCluster)
 		want          int
 	}{
-		"it stays unreachable":       {want: topology.NoLeader},
-		"it has every commit":        {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 500); c.sampleLeader(0, 1, 500) }, want: 1},
-		"it lacks commits":           {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 300); c.sampleLeader(0, 1, 500) }, want: 0},
-		"its follower is stopped":    {after: func(c *fakeCluster) { c.failNode(2) }, want: 0},
+		"it stays unreachable":    {want: topology.NoLeader},
+		"it has every commit":     {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 500); c.sampleLeader(0, 1, 500) }, want: 1},
+		"it lacks commits":        {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 300); c.sampleLeader(0, 1, 500) }, want: topology.NoLeader},
+		"its follower is stopped": {after: func(c *fakeCluster) { c.failNode(2) }, want: 0},
+		"it answers, and both are stopped": {after: func(c *fakeCluster) {
+			c.sampleLeader(1, 2, 9200, 300)
+			c.sampleLeader(0, 1, 500)
+			c.failNode(1)
+			c.failNode(2)
+		}, want: 0},
+		"it answers, and the old servers are stopped": {after: func(c *fakeCluster) {
+			c.sampleLeader(1, 2, 9200, 300)
+			c.sampleLeader(0, 1, 500)
+			c.failNode(0)
+			c.failNode(3)
+		}, want: 1},
 		"it was passed over earlier": {before: func(c *fakeCluster) { c.sampleLeader(1, 2, 9000, 300); c.sampleLeader(0, 1, 500) }, want: 0},
-		"it is none of the nodes":    {after: func(c *fakeCluster) { c.sampleFollower(1, 1, 500) }, want: 0},
 	} {
 		f := newFakeCluster(t, 4, lagLimits{})
 		follow := func(id int, timeline uint32, at lsn.LSN) {
@@ -242,6 +253,26 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 		}
 		if got := f.board.View().Leader; got != c.want {
 			t.Errorf("%s: leader %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestStartingProxyDoesNotChooseBetweenTwoFollowedTimelines(t *testing.T) {
+	for _, streams := range []bool{true, false} {
+		for _, reachable := range []bool{true, false} {
+			c := newFakeCluster(t, 4, lagLimits{})
+			c.builder.initialTimeline = Timeline{ourSystem, 1}
+			c.sampleLeader(0, 1, 500)
+			c.applySample(3, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: true, hasWALSource: true})
+			c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 9000}, received: 9000, timelineFromReceiver: streams, hasWALSource: streams})
+			if reachable {
+				c.sampleLeader(1, 2, 9000, 300)
+			} else {
+				c.failNode(1)
+			}
+			if got := c.board.View().Leader; (got == topology.NoLeader) != streams || got > 0 {
+				t.Errorf("streams %t, reachable %t: leader %d", streams, reachable, got)
+			}
 		}
 	}
 }

@@ -129,6 +129,7 @@ type viewBuilder struct {
 	highestTimeline     uint32
 	rivalTimeline       uint32                // the highest timeline that is ignored because the leader is kept; see rival.go
 	unexplainedTimeline uint32                // a follower's timeline that keeps the leader from being used; see rival.go
+	doubtedTimeline     uint32                // see mayFollowUnseenSuccessor
 	initialTimeline     Timeline              // the newest timeline seen before this Watcher was created
 	acknowledged        func() []lsn.Position // see Options.Acknowledged
 	// contested is set while nothing shows whether a rival has replaced the leader, because this proxy has
@@ -553,7 +554,7 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 	case r.leader && b.contested:
 		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one", b.highestTimeline, b.rivalTimeline)
 	case r.leader && r.position.Timeline < b.unexplainedTimeline:
-		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but a follower has timeline %d: make every node reachable, or stop that follower if its WAL may be lost", r.position.Timeline, b.unexplainedTimeline)
+		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but another server has timeline %d: make every node reachable; if that does not help, stop the servers of the wrong timeline", r.position.Timeline, b.unexplainedTimeline)
 	case r.leader && r.position.Timeline > b.highestTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but lacks commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
 	case r.leader && b.disputed:
