@@ -160,6 +160,9 @@ func (r *agentRecord) recordRequest(request agentproto.Request, now topology.Ins
 	}
 	awaited = awaited || request.ShutDownLSN != r.latest.ShutDownLSN || request.Unchosen != r.latest.Unchosen
 	request.Problem = strings.ToValidUTF8(request.Problem[:min(len(request.Problem), maxAgentProblem)], "")
+	if request.Resume != 0 && request.IsStuck() {
+		r.stuckAt = now
+	}
 	if !request.AwaitsWAL {
 		r.awaitsWAL = 0
 	} else if r.awaitsWAL == 0 {

@@ -64,7 +64,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 
 // isStuckAsFollower reports whether n answers no health check until it leads, or gets WAL from a leader.
 func isStuckAsFollower(n *Node, request agentproto.Request) bool {
-	return (request.StuckOnLock || request.AwaitsWAL) && !n.isReachable()
+	return request.IsStuck() && !n.isReachable()
 }
 
 // mayResumeWithoutRecord reports whether a single proxy lets the stored leader start as the leader, although it cannot

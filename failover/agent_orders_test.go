@@ -117,13 +117,29 @@ func TestFailoverWaitsUntilTheOtherProxiesCanSeeAResumedLeader(t *testing.T) {
 	}
 }
 
-func TestLeaderThatAwaitsWALIsNotReplacedWithAnUnknownLoss(t *testing.T) {
-	for _, sync := range []bool{true, false} {
+func TestStuckLeaderIsNotReplacedWithAnUnknownLoss(t *testing.T) {
+	type request = agentproto.Request
+	for name, c := range map[string]struct {
+		at      float64 // when the agent sent the request; it has sent an empty one since
+		request request
+		sync    bool
+		blocked bool
+	}{
+		"it awaits WAL":       {at: 90, request: request{Resume: 2, AwaitsWAL: true}, blocked: true},
+		"it keeps a lock":     {at: 90, request: request{Resume: 2, StuckOnLock: true}, blocked: true},
+		"it has not returned": {at: 60, request: request{Resume: 2, AwaitsWAL: true}},
+		"it cannot resume":    {at: 90, request: request{AwaitsWAL: true}},
+		"nothing can be lost": {at: 90, request: request{Resume: 2, AwaitsWAL: true}, sync: true},
+	} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
-		in.Sync, in.Nodes[0] = sync, Node{Address: "n1:5432", Failed: "starting", Agent: true, awaitsWAL: in.Since}
-		if s, waits := in.planWaitForOldLeader(); (waits && s.Blocked) == sync {
-			t.Errorf("sync = %t: %+v, %t", sync, s, waits)
+		in.Sync, in.Nodes[0] = c.sync, Node{Address: "n1:5432", Failed: "starting"}
+		var agent agentRecord
+		agent.recordRequest(c.request, secondsAfterStart(c.at), in.Timeout)
+		agent.recordRequest(request{}, in.Now, in.Timeout)
+		agent.describeAgent(&in.Nodes[0], in.Now, in.Timeout)
+		if s, waits := in.planWaitForOldLeader(); (waits && s.Blocked) != c.blocked {
+			t.Errorf("%s: %+v, %t", name, s, waits)
 		}
 	}
 }

@@ -126,6 +126,7 @@ type agentRecord struct {
 	stopOrderedAt topology.Instant // see Node.stopOrderedAt
 	demotedAt     topology.Instant // when a request last had Demoted set
 	awaitsWAL     topology.Instant // see Node.awaitsWAL
+	stuckAt       topology.Instant // see Node.stuckAt
 
 	leaseUntil    topology.Instant // expiry of the latest lease that this proxy granted
 	leaseSequence int64            // the highest request number to which a lease was granted
@@ -139,7 +140,7 @@ type agentRecord struct {
 func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.Duration) {
 	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
 	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
-	n.agentLed, n.stopOrderedAt, n.lastResumed = r.led, r.stopOrderedAt, r.lastResumed
+	n.agentLed, n.stopOrderedAt, n.lastResumed, n.stuckAt = r.led, r.stopOrderedAt, r.lastResumed, r.stuckAt
 	n.demoted = r.demotedAt > n.Led // a health check can outlast the report, and an agent can fall silent
 	n.ForeignWAL = r.latest.ForeignWAL && (recent(r.heardAt) || recent(r.refusedAt))
 	switch {

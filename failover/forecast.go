@@ -139,6 +139,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		if advice := in.nodeAt(s.Node).adviseOnFailedHealthCheck(); advice != "" {
 			return advice
 		}
+		if i := slices.IndexFunc(in.Nodes, func(n Node) bool { return n.isReachable() && in.inCluster(&n) && n.Timeline > in.Decree.Timeline }); i >= 0 {
+			return fmt.Sprintf("promote no server, because %s has timeline %d already: make the server that leads it reachable", in.Nodes[i].Address, in.Nodes[i].Timeline)
+		}
 		if f := in.forecastFailover(math.MaxUint64); f.Leader != "" {
 			return fmt.Sprintf("start %s, or promote %s, which has received the most WAL (with Patroni or SELECT pg_promote())", s.Node, f.Leader)
 		}
@@ -170,6 +173,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		advice = append(advice, "to keep "+c.Old+" as the leader, unless it was restored from a backup, restart it "+asOwnStartRecipe)
 	} else if old != nil && !old.Dead && old.isAwaitingWAL() {
 		advice = append(advice, c.Old+awaitsWALAdvice)
+	} else if old != nil && !old.Dead && old.stuckOnLock && !old.isReachable() {
+		advice = append(advice, c.Old+lockAdvice)
 	} else if old == nil || !old.Dead {
 		caveat := in.qualifyLeaderStart()
 		if old != nil && !old.isReachable() && old.Agent && old.AgentProblem != "" { // it may have refused the start

@@ -34,8 +34,10 @@ func (in *Input) planWaitForOldLeader() (Step, bool) {
 		return Step{}, false
 	case in.Maintenance: // its agent starts nothing
 		return Step{Phase: Maintained, Node: c.Old, Why: c.Old + " may have more WAL than its followers: start it, or end the maintenance window"}, true
-	case old.isAwaitingWAL() && c.End == 0 && !in.Sync: // it runs, and nothing would limit the loss
-		return in.newBlockedStep("%s may have more WAL than its followers, but %s", c.Old, awaitsWALProblem), true
+	case c.End == 0 && !in.Sync && old.stuckAt != 0 && in.Now.Since(old.stuckAt) < oldLeaderStartTimeouts*in.Timeout:
+		// Nothing would limit the loss. The wait outlasts the report, which ends when the server or its agent restarts.
+		why := c.Old + " may have more WAL than its followers, but answers no health check until it starts as the leader"
+		return Step{Phase: Choose, Node: c.Old, Blocked: true, Why: why}, true
 	case old.Agent || c.WasShutDown: // it had an agent a moment ago
 		return Step{Phase: Measure, Node: c.Old, Why: "waiting for the agent of " + c.Old + " to start it, because it may have more WAL than its followers"},
 			in.Now.Since(max(first, in.Since, in.windowSeen)) < oldLeaderStartTimeouts*in.Timeout

@@ -142,6 +142,7 @@ type Node struct {
 	demoted       bool             // its agent has reported agentproto.Request.Demoted since the server last led
 	stuckOnLock   bool             // see agentproto.Request.StuckOnLock
 	awaitsWAL     topology.Instant // since when its agent has reported agentproto.Request.AwaitsWAL; 0 if it does not
+	stuckAt       topology.Instant // when its agent last asked to resume the server while that was stuck as a follower
 	CanShutDown   bool             // the agent can shut the server down for a switchover
 	ForeignWAL    bool             // the agent reports that the archive has WAL that the leader did not write
 	agentHeardAt  topology.Instant // when the agent's latest request arrived

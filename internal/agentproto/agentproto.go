@@ -77,6 +77,9 @@ type Request struct {
 	AwaitsWAL bool `json:"awaits_wal,omitempty"`
 }
 
+// IsStuck reports whether the server may answer no health check for as long as it is a follower without a leader.
+func (r *Request) IsStuck() bool { return r.StuckOnLock || r.AwaitsWAL }
+
 // Response is a proxy's answer. Only the coordinator sets fields other than Coordinator.
 type Response struct {
 	Coordinator bool          `json:"coordinator"`
