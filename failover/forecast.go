@@ -140,7 +140,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			return advice
 		}
 		if i := slices.IndexFunc(in.Nodes, func(n Node) bool { return n.isReachable() && in.inCluster(&n) && n.Timeline > in.Decree.Timeline }); i >= 0 {
-			return fmt.Sprintf("promote no server, because %s has timeline %d already: make the server that leads it reachable", in.Nodes[i].Address, in.Nodes[i].Timeline)
+			return in.Nodes[i].Address + servers.NewerTimelineAdvice
 		}
 		if f := in.forecastFailover(math.MaxUint64); f.Leader != "" {
 			return fmt.Sprintf("start %s, or promote %s, which has received the most WAL (with Patroni or SELECT pg_promote())", s.Node, f.Leader)

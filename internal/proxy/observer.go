@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
@@ -20,7 +21,12 @@ func failoverStateInObserveMode(v *topology.View, patroni bool) *admin.FailoverS
 	if v.Leader == topology.NoLeader {
 		f.Phase, f.Blocked, f.Why = string(failover.Unled), true, "there is no leader, and this proxy does not promote because failover.mode is observe"
 		f.Remedy = "start the leader"
-		if next != "" {
+		isNewer := func(n topology.Node) bool {
+			return v.History.Timeline != 0 && v.TimelineNumber(n.Position.Timeline) > v.TimelineNumber(v.History.Timeline)
+		}
+		if i := slices.IndexFunc(v.Nodes, isNewer); i >= 0 {
+			f.Remedy = v.Nodes[i].Address + servers.NewerTimelineAdvice
+		} else if next != "" {
 			f.Remedy += ", or promote " + next + ", which has received the most WAL (with Patroni or SELECT pg_promote())"
 		}
 		// A running server that fails its health check may be the leader, so nothing should be promoted.

@@ -37,6 +37,12 @@ func TestObservedFailoverState(t *testing.T) {
 	if f := failoverStateInObserveMode(v, false); !f.Blocked || !strings.Contains(f.Remedy, "promote n2:1") || f.Forecast != nil {
 		t.Errorf("%+v, %+v", f, f.Forecast)
 	}
+	v = b.Update(func(v *topology.View) {
+		v.History.Timeline, v.Nodes[2].State, v.Nodes[2].Position.Timeline = 1, topology.Diverged, 2
+	})
+	if f := failoverStateInObserveMode(v, false); !strings.HasPrefix(f.Remedy, "n3:1 has a newer timeline") {
+		t.Errorf("beside a newer timeline: %q", f.Remedy)
+	}
 }
 
 // TestLeaderChanges checks that promotions by external tools appear in the failover history.
