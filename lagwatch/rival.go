@@ -68,13 +68,18 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
 		}
 	}
-	// Both timelines may have commits by now, so the doubt outlasts the answer of a server that does not take over.
-	isDoubted := func(r nodeRecord) bool {
-		return r.up && r.belongsToCluster(v) && r.position.Timeline == b.doubtedTimeline
+	if !b.isDoubtOpen(v) {
+		b.doubtedTimeline = 0
 	}
-	if leader != nil && b.doubtedTimeline > leader.position.Timeline && slices.ContainsFunc(b.nodes, isDoubted) {
-		b.unexplainedTimeline = max(b.unexplainedTimeline, b.doubtedTimeline)
-	}
+	b.unexplainedTimeline = max(b.unexplainedTimeline, b.doubtedTimeline)
+}
+
+// isDoubtOpen reports whether b.doubtedTimeline may still have a leader. Both timelines may have
+// commits by now, so the doubt outlasts the answer of a primary that does not take over.
+func (b *viewBuilder) isDoubtOpen(v *topology.View) bool {
+	return b.doubtedTimeline > b.highestTimeline && slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
+		return r.up && r.belongsToCluster(v) && r.position.Timeline == b.doubtedTimeline && (r.leader || b.isAnyNodeDown())
+	})
 }
 
 // findExplainedTimeline returns the newest timeline that a follower may have without raising a doubt about the leader.

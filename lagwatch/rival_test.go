@@ -231,6 +231,12 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 			c.failNode(0)
 			c.failNode(3)
 		}, want: 1},
+		"the node was a follower": {after: func(c *fakeCluster) { c.sampleFollower(1, 1, 500) }, want: 0},
+		"it returns after both were stopped": {after: func(c *fakeCluster) {
+			c.failNode(2)
+			c.sampleLeader(1, 2, 9200, 300)
+			c.sampleLeader(0, 1, 500)
+		}, want: 0},
 		"it was passed over earlier": {before: func(c *fakeCluster) { c.sampleLeader(1, 2, 9000, 300); c.sampleLeader(0, 1, 500) }, want: 0},
 	} {
 		f := newFakeCluster(t, 4, lagLimits{})
@@ -244,9 +250,13 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 		if c.before != nil {
 			c.before(f)
 		}
+		epoch := f.board.View().Epoch
 		f.failNode(1)
 		for _, at := range []lsn.LSN{9000, 9100, 9200} {
 			follow(2, 2, at)
+		}
+		if v := f.board.View(); (v.Epoch != epoch) != (v.Leader == topology.NoLeader) {
+			t.Errorf("%s: with leader %d, the epoch went from %d to %d", name, v.Leader, epoch, v.Epoch)
 		}
 		if c.after != nil {
 			c.after(f)
