@@ -55,14 +55,14 @@ func listLogicalSlots(data string) []string {
 	})
 }
 
-// removeLogicalSlots removes a former leader's logical slots, as pg_rewind would. Their consumers have
-// moved on, so they would retain WAL for ever, and keep the leader's failover slots of the same names
-// from being synchronized.
+// removeLogicalSlots removes the server's logical slots, as pg_rewind would. A slot that has decoded diverged WAL
+// would skip the leader's commits up to that LSN. A former leader's consumers have moved on, so its slots would
+// retain WAL for ever, and keep the leader's failover slots of the same names from being synchronized.
 func (j *job) removeLogicalSlots() error { return j.removeSlots(listLogicalSlots(j.data)) }
 
 func (j *job) removeSlots(dirs []string) (err error) {
 	for _, dir := range dirs {
-		j.Log.Warn("removing a replication slot of the former leader", "slot", filepath.Base(dir))
+		j.Log.Warn("removing a replication slot from before the leader change", "slot", filepath.Base(dir))
 		// PostgreSQL deletes a directory with this suffix when it starts, so an interruption does no harm.
 		err = errors.Join(err, os.Rename(dir, dir+".tmp"), j.sync(filepath.Dir(dir)), os.RemoveAll(dir+".tmp"))
 	}

@@ -81,6 +81,9 @@ func (j *job) rewind(ctx context.Context) error {
 		if err == nil {
 			err = j.markAllArchived(j.unshared) // pg_rewind removes those marks itself
 		}
+		if err == nil && method == truncateWAL { // first, because the next attempt would find no diverged WAL
+			err = j.removeLogicalSlots()
+		}
 		if err == nil {
 			j.mayHaveUniqueData = false
 			err = j.truncateAtBranch(d)

@@ -46,6 +46,11 @@ func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN
 				return err
 			}
 		}
+		if d.control.isFollower() && d.control.checkpoint < branch && d.control.minRecovery <= branch { // it will follow
+			if err := j.removeLogicalSlots(); err != nil {
+				return err
+			}
+		}
 		if err := j.keepDivergedWAL(ctx, d); err != nil && ctx.Err() == nil { // a failover may be waiting for the server
 			r.Log.Warn("the server may discard commits that a leader change gave up", "error", err)
 		}
