@@ -304,6 +304,9 @@ func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 		c.failNode(1)
 		c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 9000}})
 		c.expectView("no leader: superseded down unknown")
+		if epoch := c.board.View().Epoch; epoch != 1 {
+			t.Errorf("epoch %d would end transactions, although the follower may only be finishing a restore", epoch)
+		}
 		explain(c)
 		c.expectView(want)
 	}

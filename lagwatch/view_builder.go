@@ -363,7 +363,7 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 }
 
 // advanceEpoch increments v.Epoch when the leader or its timeline changes, when several nodes begin to claim
-// the leader's role, or when a newer timeline keeps the leader from being used. A leader that becomes unreachable and returns does not start a
+// the leader's role, or when another server may lead a newer timeline. A leader that becomes unreachable and returns does not start a
 // new epoch. advanceEpoch does nothing if the proxies have an agreed leader record, which has its
 // own epoch.
 func (b *viewBuilder) advanceEpoch(v *topology.View) {
@@ -378,7 +378,7 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 			b.lastLeader.node = v.Leader
 		}
 		b.lastLeaderRun = leader.run
-	case b.lastLeader.timeline != 0 && max(b.highestTimeline, b.unexplainedTimeline) > b.lastLeader.timeline:
+	case b.lastLeader.timeline != 0 && max(b.highestTimeline, b.doubtedTimeline) > b.lastLeader.timeline:
 		// Sessions that hold a connection must stop too.
 	case !b.disputed:
 		return

@@ -8,7 +8,7 @@ const LoginAdvice = "check monitor.user and monitor.password, or run lsnproxy ch
 var sqlstateInText = regexp.MustCompile(`\(SQLSTATE (\w{5})\)`)
 
 // NewerTimelineAdvice follows the address of a server that is ahead of the last leader's timeline, while there is no leader.
-const NewerTimelineAdvice = " has a newer timeline, so promote no server of an older one: make every node reachable, and if that does not help, stop the servers of the wrong timeline"
+const NewerTimelineAdvice = " has a newer timeline, so promote no server of an older one: make every node reachable, and if that does not help, stop the servers of the wrong timeline; a single proxy can then need a restart"
 
 // AdviceForHealthCheckError returns what to do about a failed health check if its error text shows that
 // the server is running. It returns "" if the server did not respond, or is starting or stopping.
