@@ -78,8 +78,14 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 // commits by now, so the doubt outlasts the answer of a primary that does not take over.
 func (b *viewBuilder) isDoubtOpen(v *topology.View) bool {
 	return b.doubtedTimeline > b.highestTimeline && slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
-		return r.up && r.belongsToCluster(v) && r.position.Timeline == b.doubtedTimeline && (r.leader || b.isAnyNodeDown())
+		return r.up && r.belongsToCluster(v) && r.position.Timeline >= b.doubtedTimeline && (r.leader || b.isAnyNodeDown())
 	})
+}
+
+// mayHaveLeaderAfter reports whether a server may lead a later timeline. While every node answers, a
+// follower with an unexplained one is only finishing a restore or reading the archive.
+func (b *viewBuilder) mayHaveLeaderAfter(timeline uint32) bool {
+	return max(b.highestTimeline, b.doubtedTimeline) > timeline || b.unexplainedTimeline > timeline && b.isAnyNodeDown()
 }
 
 // findExplainedTimeline returns the newest timeline that a follower may have without raising a doubt about the leader.

@@ -231,7 +231,8 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 			c.failNode(0)
 			c.failNode(3)
 		}, want: 1},
-		"the node was a follower": {after: func(c *fakeCluster) { c.sampleFollower(1, 1, 500) }, want: 0},
+		"its follower is promoted": {after: func(c *fakeCluster) { c.sampleLeader(2, 3, 9300, 300, 9200); c.sampleLeader(0, 1, 500) }, want: topology.NoLeader},
+		"the node was a follower":  {after: func(c *fakeCluster) { c.sampleFollower(1, 1, 500) }, want: 0},
 		"it returns after both were stopped": {after: func(c *fakeCluster) {
 			c.failNode(2)
 			c.sampleLeader(1, 2, 9200, 300)
@@ -287,6 +288,20 @@ func TestStartingProxyDoesNotChooseBetweenTwoFollowedTimelines(t *testing.T) {
 	}
 }
 
+func TestUnexplainedTimelineEndsTransactionsOnlyWhileANodeIsDown(t *testing.T) {
+	for _, down := range []bool{true, false} {
+		c := newHealthyFakeCluster(t)
+		epoch := c.board.View().Epoch
+		if c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}}); down {
+			c.failNode(1)
+		}
+		c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 9000}})
+		if v := c.board.View(); v.Leader != topology.NoLeader || (v.Epoch != epoch) != down {
+			t.Errorf("a node is down: %t: leader %d, epoch %d after %d", down, v.Leader, v.Epoch, epoch)
+		}
+	}
+}
+
 // Such a follower may belong to a new leader that is down, until something else explains its timeline.
 func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 	for want, explain := range map[string]func(c *fakeCluster){
@@ -304,9 +319,6 @@ func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 		c.failNode(1)
 		c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 9000}})
 		c.expectView("no leader: superseded down unknown")
-		if epoch := c.board.View().Epoch; epoch != 1 {
-			t.Errorf("epoch %d would end transactions, although the follower may only be finishing a restore", epoch)
-		}
 		explain(c)
 		c.expectView(want)
 	}

@@ -378,7 +378,7 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 			b.lastLeader.node = v.Leader
 		}
 		b.lastLeaderRun = leader.run
-	case b.lastLeader.timeline != 0 && max(b.highestTimeline, b.doubtedTimeline) > b.lastLeader.timeline:
+	case b.lastLeader.timeline != 0 && b.mayHaveLeaderAfter(b.lastLeader.timeline):
 		// Sessions that hold a connection must stop too.
 	case !b.disputed:
 		return

@@ -22,7 +22,7 @@ func failoverStateInObserveMode(v *topology.View, patroni bool) *admin.FailoverS
 		f.Phase, f.Blocked, f.Why = string(failover.Unled), true, "there is no leader, and this proxy does not promote because failover.mode is observe"
 		f.Remedy = "start the leader"
 		isNewer := func(n topology.Node) bool {
-			return v.History.Timeline != 0 && v.TimelineNumber(n.Position.Timeline) > v.TimelineNumber(v.History.Timeline)
+			return n.State != topology.Foreign && v.History.Timeline != 0 && v.TimelineNumber(n.Position.Timeline) > v.TimelineNumber(v.History.Timeline)
 		}
 		if i := slices.IndexFunc(v.Nodes, isNewer); i >= 0 {
 			f.Remedy = v.Nodes[i].Address + servers.NewerTimelineAdvice

@@ -43,6 +43,10 @@ func TestObservedFailoverState(t *testing.T) {
 	if f := failoverStateInObserveMode(v, false); !strings.HasPrefix(f.Remedy, "n3:1 has a newer timeline") {
 		t.Errorf("beside a newer timeline: %q", f.Remedy)
 	}
+	v = b.Update(func(v *topology.View) { v.Nodes[2].State = topology.Foreign })
+	if f := failoverStateInObserveMode(v, false); !strings.Contains(f.Remedy, "promote n2:1") {
+		t.Errorf("beside another cluster: %q", f.Remedy)
+	}
 }
 
 // TestLeaderChanges checks that promotions by external tools appear in the failover history.
