@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // HasLeftovers reports whether a former leader holds something that only a rejoin deals with: WAL
@@ -37,11 +35,9 @@ func (r *Rejoin) HasUnarchivedWAL() bool {
 	return len(listReadyFiles(filepath.Join(r.Data, "pg_wal"))) > 0
 }
 
-// Offsets in the file "state" of a replication slot (ReplicationSlotOnDisk in PostgreSQL's slot.c).
-const (
-	slotDatabaseOffset       = 16 + 64 // the OID of its database, which is 0 for a physical slot
-	slotConfirmedFlushOffset = slotDatabaseOffset + 32
-)
+// slotDatabaseOffset is where the file "state" of a replication slot holds the OID of its database,
+// which is 0 for a physical slot (ReplicationSlotOnDisk in PostgreSQL's slot.c).
+const slotDatabaseOffset = 16 + 64
 
 // listSlots returns the directories of a server's replication slots.
 func listSlots(data string) (dirs []string) {
@@ -59,19 +55,11 @@ func listLogicalSlots(data string) []string {
 	})
 }
 
-// removeLogicalSlots removes a former leader's logical slots, as pg_rewind would. Their consumers have
-// moved on, so they would retain WAL for ever, and keep the leader's failover slots of the same names
-// from being synchronized.
+// removeLogicalSlots removes the server's logical slots, as pg_rewind would. A slot that has decoded diverged WAL
+// would skip the leader's commits up to that LSN, and its saved position can be older than its consumer's.
+// A former leader's consumers have moved on, so its slots would
+// retain WAL for ever, and keep the leader's failover slots of the same names from being synchronized.
 func (j *job) removeLogicalSlots() error { return j.removeSlots(listLogicalSlots(j.data)) }
-
-// removeDivergedSlots removes the logical slots that have decoded WAL after the branch point. They would
-// skip the leader's commits up to their LSN.
-func (j *job) removeDivergedSlots(branch lsn.LSN) error {
-	return j.removeSlots(slices.DeleteFunc(listLogicalSlots(j.data), func(dir string) bool {
-		state, _ := os.ReadFile(filepath.Join(dir, "state")) // an unreadable slot counts as diverged
-		return len(state) >= slotConfirmedFlushOffset+8 && lsn.LSN(binary.NativeEndian.Uint64(state[slotConfirmedFlushOffset:])) <= branch
-	}))
-}
 
 func (j *job) removeSlots(dirs []string) (err error) {
 	for _, dir := range dirs {

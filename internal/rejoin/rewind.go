@@ -82,7 +82,7 @@ func (j *job) rewind(ctx context.Context) error {
 			err = j.markAllArchived(j.unshared) // pg_rewind removes those marks itself
 		}
 		if err == nil && method == truncateWAL { // first, because the next attempt would find no diverged WAL
-			err = j.removeDivergedSlots(d.branch)
+			err = j.removeLogicalSlots()
 		}
 		if err == nil {
 			j.mayHaveUniqueData = false

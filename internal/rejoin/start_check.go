@@ -47,7 +47,7 @@ func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN
 			}
 		}
 		if d.control.isFollower() && d.control.checkpoint < branch && d.control.minRecovery <= branch { // it will follow
-			if err := j.removeDivergedSlots(branch); err != nil {
+			if err := j.removeLogicalSlots(); err != nil {
 				return err
 			}
 		}

@@ -431,31 +431,34 @@ func testRejoinAfterShortRecovery(t *testing.T, recoveredLeads bool) {
 	}
 }
 
-// From PostgreSQL 16 on, a follower can have such slots. The test copies them, so that it also runs before that.
-func TestSlotThatHasDecodedDivergedWALIsRemoved(t *testing.T) {
+// From PostgreSQL 16 on, a follower's slot can have decoded that WAL.
+func TestLogicalSlotsAreRemovedWithDivergedWAL(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 2, map[string]string{"wal_level": "logical"})
-	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
-	for _, slot := range []string{"behind", "ahead"} {
-		query(t, old, "SELECT pg_create_logical_replication_slot('"+slot+"', 'pgoutput')")
-	}
-	u.insert(old, "shared")
-	u.awaitRows(n, old)
-	u.awaitRows(leader, old)
-	query(t, n, "SELECT pg_wal_replay_pause()")
-	eventually(t, "replay is paused", func() bool { return query(t, n, "SELECT pg_get_wal_replay_pause_state()") == "paused" })
-	u.promote(leader)
-	u.insert(old, "alone")
-	u.awaitReceipt(n, old)
-	must(t, n.Kill())
-	query(t, old, "SELECT pg_replication_slot_advance('ahead', pg_current_wal_flush_lsn())")
-	query(t, old, "CHECKPOINT")
-	must(t, old.Kill())
-	slots := filepath.Join(old.DataDir(), "pg_replslot")
-	must(t, n.Command("cp", "-r", slots+"/behind", slots+"/ahead", filepath.Join(n.DataDir(), "pg_replslot")).Run())
-	u.rejoin(u.newRejoin(n, leader), n, leader, "no rewind required")
-	if got := query(t, n, "SELECT string_agg(slot_name, ' ') FROM pg_replication_slots WHERE slot_type = 'logical'"); got != "behind" {
-		t.Errorf("the slots %q are left", got)
+	for _, diverged := range []bool{true, false} {
+		u := newUnattended(t, 2, map[string]string{"wal_level": "logical"})
+		old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+		query(t, old, "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")
+		u.insert(old, "shared")
+		u.awaitRows(n, old)
+		if !diverged {
+			must(t, n.Kill())
+		}
+		u.insert(old, "later")
+		u.awaitRows(leader, old)
+		u.promote(leader)
+		if diverged {
+			query(t, n, "SELECT pg_wal_replay_pause()")
+			eventually(t, "replay is paused", func() bool { return query(t, n, "SELECT pg_get_wal_replay_pause_state()") == "paused" })
+			u.insert(old, "alone")
+			u.awaitReceipt(n, old)
+			must(t, n.Kill())
+		}
+		must(t, old.Kill())
+		must(t, n.Command("cp", "-r", filepath.Join(old.DataDir(), "pg_replslot/cdc"), filepath.Join(n.DataDir(), "pg_replslot")).Run())
+		u.rejoin(u.newRejoin(n, leader), n, leader, "no rewind required")
+		if kept := query(t, n, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'") == "1"; kept == diverged {
+			t.Errorf("diverged = %t: the slot is kept: %t", diverged, kept)
+		}
 	}
 }
 
