@@ -77,8 +77,9 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 // isDoubtOpen reports whether b.doubtedTimeline may still have a leader. Both timelines may have
 // commits by now, so the doubt outlasts the answer of a primary that does not take over.
 func (b *viewBuilder) isDoubtOpen(v *topology.View) bool {
+	hadPrimary := b.rivalTimeline >= b.doubtedTimeline
 	return b.doubtedTimeline > b.highestTimeline && slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
-		return r.up && r.belongsToCluster(v) && r.position.Timeline >= b.doubtedTimeline && (r.leader || b.isAnyNodeDown())
+		return r.up && r.belongsToCluster(v) && r.position.Timeline >= b.doubtedTimeline && (hadPrimary || r.leader || b.isAnyNodeDown())
 	})
 }
 

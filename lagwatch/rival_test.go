@@ -232,7 +232,12 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 			c.failNode(3)
 		}, want: 1},
 		"its follower is promoted": {after: func(c *fakeCluster) { c.sampleLeader(2, 3, 9300, 300, 9200); c.sampleLeader(0, 1, 500) }, want: topology.NoLeader},
-		"the node was a follower":  {after: func(c *fakeCluster) { c.sampleFollower(1, 1, 500) }, want: 0},
+		"it answers, and restarts as a follower": {after: func(c *fakeCluster) {
+			c.sampleLeader(1, 2, 9200, 300)
+			c.sampleLeader(0, 1, 500)
+			c.sampleFollower(1, 2, 9200)
+		}, want: topology.NoLeader},
+		"the node was a follower": {after: func(c *fakeCluster) { c.sampleFollower(1, 1, 500) }, want: 0},
 		"it returns after both were stopped": {after: func(c *fakeCluster) {
 			c.failNode(2)
 			c.sampleLeader(1, 2, 9200, 300)
