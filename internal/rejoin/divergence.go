@@ -64,6 +64,12 @@ func (d divergence) chooseMethod() rewindMethod {
 	return recoverAndRewind
 }
 
+func (d *divergence) noteFileChange(r walRecord) {
+	if r.changesFilesDirectly() {
+		d.filesChanged = r.end
+	}
+}
+
 // findDivergence reads the stopped server's WAL to its end, and compares it with the leader's.
 func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	if d.control, err = j.readControlData(ctx); err != nil {
@@ -77,9 +83,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	overwritten := false // replay always stops between two records
 	d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(r walRecord) {
 		overwritten = overwritten || d.control.isFollower() && r.start < d.control.minRecovery && d.control.minRecovery < r.end
-		if r.changesFilesDirectly() {
-			d.filesChanged = r.end
-		}
+		d.noteFileChange(r)
 	})
 	if err != nil {
 		return d, cmp.Or(j.recallRefusal(), explainMissingWAL(err, "its last checkpoint"))

@@ -22,6 +22,8 @@ func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (
 	return d.last.end >= end || uint64(end)%j.pageSize == 0 && wal.loadPage(uint64(end)-1) == nil, nil
 }
 
+var errMayHaveChangedFiles = errors.New("the server may have changed files for WAL that a leader change gave up, so it needs a rejoin first")
+
 // CheckStart is for a stopped server that is to start without a rejoin, although another server has left the given
 // timeline at branch. PostgreSQL can then follow that server, and remove the server's later WAL. So CheckStart
 // returns ErrRefused where a rejoin would, and otherwise keeps that WAL. It needs no connection to the leader.
@@ -41,12 +43,16 @@ func (r *Rejoin) CheckStart(ctx context.Context, timeline uint32, branch lsn.LSN
 		if hasLed && d.control.checkpointTimeline < timeline {
 			return errMaySkipOwnWAL
 		}
+		willFollow := d.control.isFollower() && d.control.checkpoint < branch && d.control.minRecovery <= branch
+		if willFollow && d.filesChanged > branch {
+			return errMayHaveChangedFiles
+		}
 		if d.control.checkpoint < branch { // otherwise it cannot follow, and may lack the WAL to summarize again
 			if err := j.removeDivergedSummaries(d); err != nil {
 				return err
 			}
 		}
-		if d.control.isFollower() && d.control.checkpoint < branch && d.control.minRecovery <= branch { // it will follow
+		if willFollow {
 			if err := j.removeLogicalSlots(); err != nil {
 				return err
 			}
@@ -84,7 +90,7 @@ func (r *Rejoin) findEndOfTimeline(ctx context.Context, timeline uint32) (*job, 
 	}
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
-	if d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(walRecord) {}); err != nil {
+	if d.last, err = wal.readToEnd(ctx, d.control.checkpoint, d.noteFileChange); err != nil {
 		return nil, d, err
 	}
 	return j, d, nil

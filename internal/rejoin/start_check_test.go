@@ -50,3 +50,23 @@ func TestCheckStart(t *testing.T) {
 		t.Errorf("kept WAL: %q\n%s", got, &u.log)
 	}
 }
+
+// Its replay has removed the transaction's file, which the new timeline still needs.
+func TestFollowerThatHasChangedFilesForLostWALDoesNotStart(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"max_prepared_transactions": "2", "bgwriter_lru_maxpages": "0"})
+	old, next, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, old, "BEGIN; CREATE TABLE prepared (); PREPARE TRANSACTION 'p'")
+	u.insert(old, "also shared")
+	u.awaitRows(next, old)
+	u.promote(next)
+	query(t, old, "COMMIT PREPARED 'p'")
+	u.awaitReceipt(n, old)
+	must(t, n.Kill())
+	branch := mustValue(lsn.Parse(strings.Fields(query(t, next, "SELECT pg_read_file('pg_wal/00000002.history')"))[1]))
+	r := u.newRejoin(n, next)
+	r.Source, r.LeaderTimeline, r.MayDiscard = "", 2, func(DivergedCommit) bool { return true }
+	if err := r.CheckStart(soon(t), 1, branch); !errors.Is(err, errMayHaveChangedFiles) {
+		t.Error(err)
+	}
+}
