@@ -30,7 +30,11 @@ func TestTwoFollowedTimelines(t *testing.T) {
 
 		var up [3]bool // whether the latest check found the node on timeline 2
 		rivalSeen := false
-		for _, event := range rapid.SliceOfN(rapid.IntRange(0, 7), 1, 40).Draw(t, "events") {
+		events := rapid.SliceOfN(rapid.IntRange(0, 7), 1, 40).Draw(t, "events")
+		if rapid.Bool().Draw(t, "promoted while unreachable") { // chance rarely begins like that
+			events = append([]int{4, 2, 2}, events...)
+		}
+		for _, event := range events {
 			before := c.board.View()
 			at += 100
 			switch event {
