@@ -44,8 +44,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	if leader == nil || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.removed && r.position.Timeline > leader.position.Timeline }) {
 		b.rivalTimeline, b.doubtedTimeline = 0, 0 // a real failover may use that number again
 	}
-	b.contested = hasRival && leader != nil && v.History.Timeline == 0 &&
-		(!b.wasFollowedBefore(v, leader) || !b.hasStreamingFollowerOn(v, leader.position.Timeline) || b.hasStreamingFollowerOn(v, b.rivalTimeline))
+	b.contested = b.isContested(v, leader, hasRival)
 	b.unexplainedTimeline = 0
 	explained := b.findExplainedTimeline(v, leader)
 	for i := range b.nodes {
@@ -72,6 +71,18 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		b.doubtedTimeline = 0
 	}
 	b.unexplainedTimeline = max(b.unexplainedTimeline, b.doubtedTimeline)
+}
+
+// isContested returns the next value of b.contested. A rival's restart does not end the contest while its follower runs.
+func (b *viewBuilder) isContested(v *topology.View, leader *nodeRecord, hasRival bool) bool {
+	if leader == nil || v.History.Timeline != 0 {
+		return false
+	}
+	followsRival := func(r nodeRecord) bool {
+		return r.up && !r.leader && r.belongsToCluster(v) && r.position.Timeline > leader.position.Timeline
+	}
+	isProven := b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline) && !b.hasStreamingFollowerOn(v, b.rivalTimeline)
+	return hasRival && !isProven || b.contested && slices.ContainsFunc(b.nodes, followsRival)
 }
 
 // isDoubtOpen reports whether b.doubtedTimeline may still have a leader. Both timelines may have
@@ -174,7 +185,7 @@ func (r *nodeRecord) hasUnexplainedTimeline(v *topology.View, explained uint32) 
 
 // findIncumbent returns the latest leader, unless it is known to have been replaced. Before there was
 // one, it returns the primary of the oldest timeline that is not known to be outdated, if it has a follower or
-// was the leader before this proxy restarted.
+// was the leader before this proxy restarted. The loss of that follower does not end a contest.
 func (b *viewBuilder) findIncumbent(v *topology.View) (leader *nodeRecord) {
 	if b.disputed {
 		return nil
@@ -187,7 +198,7 @@ func (b *viewBuilder) findIncumbent(v *topology.View) (leader *nodeRecord) {
 			if r.ledTimeline == r.position.Timeline && (leader == nil || r.up) {
 				leader = r
 			}
-		case r.up && (b.hasStreamingFollowerOn(v, r.position.Timeline) || b.wasFollowedBefore(v, r)) && (leader == nil || r.position.Timeline < leader.position.Timeline):
+		case r.up && (b.contested || b.hasStreamingFollowerOn(v, r.position.Timeline) || b.wasFollowedBefore(v, r)) && (leader == nil || r.position.Timeline < leader.position.Timeline):
 			leader = r
 		}
 	}

@@ -554,7 +554,7 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 	case r.leader && b.unseenLeader != "":
 		return topology.Superseded, b.unseenLeader
 	case r.leader && b.contested:
-		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one", b.highestTimeline, b.rivalTimeline)
+		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one and its followers", b.highestTimeline, b.rivalTimeline)
 	case r.leader && r.position.Timeline < b.unexplainedTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but another server has timeline %d: make every node reachable; if that does not help, stop the servers of the wrong timeline", r.position.Timeline, b.unexplainedTimeline)
 	case r.leader && r.position.Timeline > b.highestTimeline:
