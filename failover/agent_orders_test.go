@@ -166,3 +166,26 @@ func TestFollowerThatAwaitsWALIsRejoined(t *testing.T) {
 		}
 	}
 }
+
+func TestStartThatAnAgentMayHaveRefusedIsNotAdvised(t *testing.T) {
+	for _, problem := range []string{"", "its agent reports: it needs a rejoin first"} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		n := &in.Nodes[2]
+		n.Failed, n.Down, n.Agent, n.AgentProblem = "connection refused", in.Since, true, problem
+		if advice := in.appendAdviceToStartFollowers(nil); (advice[0] == "start n3:5432") != (problem == "") {
+			t.Errorf("with the problem %q: %q", problem, advice)
+		}
+	}
+}
+
+func TestOlderLeaderStaysInUseWhileItsFollowerRestarts(t *testing.T) {
+	for _, followed := range []bool{true, false} {
+		in := newAgentInput()
+		in.Decree, in.Nodes[0].Followed, in.Nodes[2].Failed = Decree{}, followed, "connection refused"
+		in.Nodes[1].Follower, in.Nodes[1].Streaming, in.Nodes[1].Timeline = false, false, 3
+		if s := in.adoptExistingLeader(); s.Blocked != followed {
+			t.Errorf("followed = %t: %+v", followed, s)
+		}
+	}
+}

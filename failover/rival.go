@@ -111,13 +111,13 @@ func (in *Input) streamsTimeline(n *Node, timeline uint32) bool {
 	return n.isReachable() && in.inCluster(n) && n.Streaming && n.Timeline == timeline
 }
 
-// findOlderLeaderInUse returns a leader on an older timeline than n's that has a follower or was the leader
+// findOlderLeaderInUse returns a leader on an older timeline than n's that has had a follower or was the leader
 // before this proxy restarted, while n has no follower; or nil. The newer timeline then proves no leader change.
 func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
 		if o.isReachable() && in.inCluster(o) && !o.Follower && !o.Dead && o.Timeline < n.Timeline && o.Timeline >= in.newestRecordedTimeline() &&
-			(in.hasStreamingFollowerOn(o.Timeline) || in.wasLeaderBeforeRestart(o)) && !in.hasStreamingFollowerOn(n.Timeline) {
+			(o.Followed || in.hasStreamingFollowerOn(o.Timeline) || in.wasLeaderBeforeRestart(o)) && !in.hasStreamingFollowerOn(n.Timeline) {
 			return o
 		}
 	}
