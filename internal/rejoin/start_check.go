@@ -22,7 +22,8 @@ func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (
 	return d.last.end >= end || uint64(end)%j.pageSize == 0 && wal.loadPage(uint64(end)-1) == nil, nil
 }
 
-var errMayHaveChangedFiles = errors.New("the server may have changed files for WAL that a leader change gave up, so it needs a rejoin first")
+var errMayHaveChangedFiles = errors.New("the server may have changed files for WAL that a leader change gave up, so it needs a rejoin, and thus a leader with a free connection: " +
+	`see "Files that a crash leaves behind" in docs/rejoin.md`)
 
 // CheckStart is for a stopped server that is to start without a rejoin, although another server has left the given
 // timeline at branch. PostgreSQL can then follow that server, and remove the server's later WAL. So CheckStart
