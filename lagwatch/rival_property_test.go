@@ -15,16 +15,13 @@ func TestTwoFollowedTimelines(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var c *fakeCluster
 		at := lsn.LSN(9000)
-		follow := func(id int, timeline uint32, at lsn.LSN, streams bool) {
-			c.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: at}, received: at, timelineFromReceiver: streams, hasWALSource: streams})
-		}
 		sampleOldServers := func() {
 			c.sampleLeader(0, 1, 500)
-			follow(3, 1, 500, true)
+			c.sampleReceiver(3, 1, 500, true)
 		}
 		c = newFakeCluster(t, 4, lagLimits{})
-		follow(1, 1, 300, true)
-		follow(2, 1, 300, true)
+		c.sampleReceiver(1, 1, 300, true)
+		c.sampleReceiver(2, 1, 300, true)
 		sampleOldServers()
 		c.expectLeader(0)
 
@@ -42,10 +39,10 @@ func TestTwoFollowedTimelines(t *testing.T) {
 				c.sampleLeader(1, 2, at, 300)
 				up[1], rivalSeen = true, true
 			case 1:
-				follow(1, 2, at, false)
+				c.sampleReceiver(1, 2, at, false)
 				up[1] = true
 			case 2, 3:
-				follow(2, 2, at, event == 2)
+				c.sampleReceiver(2, 2, at, event == 2)
 				up[2] = true
 			case 4, 5:
 				c.failNode(event - 3)
@@ -57,7 +54,7 @@ func TestTwoFollowedTimelines(t *testing.T) {
 				c = newFakeCluster(t, 4, lagLimits{})
 				c.builder.initialTimeline = Timeline{ourSystem, 1}
 				c.failNode(1)
-				follow(2, 2, at, true)
+				c.sampleReceiver(2, 2, at, true)
 				sampleOldServers()
 				c.expectLeader(topology.NoLeader)
 				up[1], up[2], rivalSeen = false, true, false

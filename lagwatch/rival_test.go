@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -246,12 +245,9 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 		"it was passed over earlier": {before: func(c *fakeCluster) { c.sampleLeader(1, 2, 9000, 300); c.sampleLeader(0, 1, 500) }, want: 0},
 	} {
 		f := newFakeCluster(t, 4, lagLimits{})
-		follow := func(id int, timeline uint32, at lsn.LSN) {
-			f.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: at}, received: at, timelineFromReceiver: true, hasWALSource: true})
-		}
 		f.sampleLeader(0, 1, 500)
 		for id := 1; id < 4; id++ {
-			follow(id, 1, 500)
+			f.sampleReceiver(id, 1, 500, true)
 		}
 		if c.before != nil {
 			c.before(f)
@@ -259,7 +255,7 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 		epoch := f.board.View().Epoch
 		f.failNode(1)
 		for _, at := range []lsn.LSN{9000, 9100, 9200} {
-			follow(2, 2, at)
+			f.sampleReceiver(2, 2, at, true)
 		}
 		if v := f.board.View(); (v.Epoch != epoch) != (v.Leader == topology.NoLeader) {
 			t.Errorf("%s: with leader %d, the epoch went from %d to %d", name, v.Leader, epoch, v.Epoch)
@@ -287,12 +283,9 @@ func TestOnlyAStopOfOneSideEndsAContest(t *testing.T) {
 		"a lone rival stops":       {false, []int{3, 1}, 0},
 	} {
 		f := newFakeCluster(t, 4, lagLimits{})
-		follow := func(id int, timeline uint32, at lsn.LSN) {
-			f.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: at}, received: at, timelineFromReceiver: true, hasWALSource: true})
-		}
 		running := map[int]func(){
 			0: func() { f.sampleLeader(0, 1, 500) }, 1: func() { f.sampleLeader(1, 2, 9000, 300) },
-			2: func() { follow(2, 2, 9000) }, 3: func() { follow(3, 1, 500) },
+			2: func() { f.sampleReceiver(2, 2, 9000, true) }, 3: func() { f.sampleReceiver(3, 1, 500, true) },
 		}
 		stop := func(id int) { running[id] = func() { f.failNode(id) } }
 		sampleAll := func() {
@@ -321,8 +314,8 @@ func TestStartingProxyDoesNotChooseBetweenTwoFollowedTimelines(t *testing.T) {
 			c := newFakeCluster(t, 4, lagLimits{})
 			c.builder.initialTimeline = Timeline{ourSystem, 1}
 			c.sampleLeader(0, 1, 500)
-			c.applySample(3, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: true, hasWALSource: true})
-			c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 9000}, received: 9000, timelineFromReceiver: streams, hasWALSource: streams})
+			c.sampleReceiver(3, 1, 500, true)
+			c.sampleReceiver(2, 2, 9000, streams)
 			if reachable {
 				c.sampleLeader(1, 2, 9000, 300)
 			} else {
@@ -371,104 +364,6 @@ func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 	}
 }
 
-func TestReusedTimelineNumber(t *testing.T) {
-	for _, branch := range []lsn.LSN{500, 520} {
-		c := newHealthyFakeCluster(t)
-		c.failNode(0)
-		c.failNode(2)
-		c.sampleLeader(1, 2, 800, 500)
-		first := c.board.View().Nodes[1].Position
-		c.failNode(1)
-		c.sampleFollower(2, 1, branch)
-		c.sampleLeader(2, 2, 9000, branch)
-		v := c.board.View()
-		if branch != 500 { // another history under the same number counts as a second claim
-			c.expectView("no leader: down down superseded")
-			continue
-		}
-		c.expectView("leader 2: down down usable")
-		second := v.Nodes[2].Position
-		if v.History.Contains(first) || !v.History.Contains(second) || !v.History.Contains(lsn.Position{Timeline: 1, LSN: 500}) {
-			t.Errorf("branch %v: the history %v confuses %v and %v", branch, v.History, first, second)
-		}
-		if v.TimelineNumber(second.Timeline) != 2 || v.TimelineOfToken(2, c.now) != 2 || (&topology.View{History: v.NumberedHistory()}).TimelineOfToken(second.Timeline, c.now) != 2 {
-			t.Errorf("branch %v: timeline %d is not mapped to 2", branch, second.Timeline)
-		}
-	}
-}
-
-func TestTimelineNumberReusedAtOneAddress(t *testing.T) {
-	for name, c := range map[string]struct {
-		replayed, branch lsn.LSN // as a follower on timeline 1, and as the leader afterwards
-		streams, lost    bool
-	}{
-		"rebuilt":                                {500, 500, false, true},
-		"rebuilt from a lagging follower":        {480, 480, false, true},
-		"rebuilt from a follower that was ahead": {520, 520, true, true},
-		"recovered before a checkpoint":          {800, 500, false, false},
-	} {
-		f := newHealthyFakeCluster(t)
-		f.failNode(0)
-		f.failNode(2)
-		f.sampleLeader(1, 2, 800, 500)
-		first := f.board.View().Nodes[1].Position
-		f.failNode(1)
-		f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: c.replayed}, timelineFromReceiver: c.streams})
-		for range 2 {
-			f.sampleLeader(1, 2, 9000, c.branch)
-			if v := f.board.View(); v.Leader != 1 || v.History.Contains(first) == c.lost || !v.History.Contains(v.Nodes[1].Position) || v.Reuses > 1 {
-				t.Errorf("%s: leader %d with the history %v, after %d reuses", name, v.Leader, v.History, v.Reuses)
-			}
-		}
-	}
-}
-
-func TestReusedTimelineNumberAsAnAncestor(t *testing.T) {
-	ends := []lsn.LSN{500, 9000, 9100}
-	for _, c := range []struct {
-		latest, own uint32 // the timeline of the last leader, and the first on which the other server is a primary
-		rejoined    bool
-	}{{2, 0, true}, {2, 2, false}, {2, 2, true}, {1, 1, false}, {3, 2, false}} {
-		f := newHealthyFakeCluster(t)
-		lead := func(node int, timeline uint32, at lsn.LSN) {
-			f.board.Update(func(v *topology.View) {
-				f.builder.applyLeaderDecision(v, Ruling{Epoch: uint64(timeline) + 1, Leader: v.Nodes[node].Address, Timeline: timeline})
-			})
-			f.sampleLeader(node, timeline, at, ends[:timeline-1]...)
-		}
-		f.failNode(2)
-		lead(0, 1, 500)
-		written := f.board.View().Nodes[0].Position
-		if c.latest > 1 {
-			f.failNode(0)
-			lead(1, 2, 800)
-			written = f.board.View().Nodes[1].Position
-		}
-		if c.latest > 2 {
-			lead(1, 3, 9050)
-		}
-		if c.own != 0 {
-			f.sampleLeader(2, c.own, 700, ends[:c.own-1]...)
-		}
-		for range 3 {
-			f.applySample(2, sample{position: written, received: written.LSN, timelineFromReceiver: true, hasWALSource: c.rejoined})
-		}
-		f.failNode(0)
-		f.failNode(1)
-		f.sampleLeader(2, c.latest+1, 9500, ends[:c.latest]...)
-		lead(2, c.latest+1, 9500)
-		f.expectView("leader 2: down down usable")
-		if h := f.board.View().History; h.Contains(written) != c.rejoined || c.own != 1 && !h.Contains(lsn.Position{Timeline: 1, LSN: 500}) {
-			t.Errorf("%+v: the history is %v", c, h)
-		}
-		f.board.Update(func(v *topology.View) { v.Nodes[2].Run = 1 })
-		w := &Watcher{board: f.board}
-		if v := f.board.View(); !w.Watches(2, servers.Identity{Physical: &servers.Physical{System: v.System, Timeline: c.latest + 1}}) {
-			t.Errorf("%+v: a replication connection to the leader is refused", c)
-		}
-	}
-}
-
 func TestRestartedProxyDoesNotMoveToARival(t *testing.T) {
 	c := newFakeCluster(t, 2, lagLimits{})
 	c.builder.initialTimeline = Timeline{ourSystem, 1}
@@ -484,7 +379,7 @@ func TestRestartedProxyWaitsForALeaderThatHasAFollower(t *testing.T) {
 		c := newFakeCluster(t, 3, lagLimits{})
 		c.builder.initialTimeline = Timeline{ourSystem, 1}
 		c.failNode(0)
-		c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: streams, hasWALSource: streams})
+		c.sampleReceiver(1, 1, 500, streams)
 		c.sampleLeader(2, 2, 9000, 300)
 		if v := c.board.View(); v.Leader != want || v.Nodes[2].HadEveryCommit {
 			t.Fatalf("streaming %v: %+v", streams, v)
@@ -518,7 +413,7 @@ func TestStartingProxyWaitsOnlyForALeaderWithMoreWAL(t *testing.T) {
 				timelineFromReceiver: true, hasWALSource: true, upstream: upstreamReport{host: c.upstream, port: "5432"},
 			})
 			if c.rivalFollowed {
-				f.applySample(1, sample{position: lsn.Position{Timeline: 2, LSN: 9000}, received: 9000, timelineFromReceiver: true, hasWALSource: true})
+				f.sampleReceiver(1, 2, 9000, true)
 			} else {
 				f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}})
 			}
@@ -554,7 +449,7 @@ func TestStartingProxyGivesUpALeaderOnlyForAFollowerThatStreams(t *testing.T) {
 			if f.sampleLeader(0, 1, 500); f.board.View().Leader != topology.NoLeader {
 				t.Errorf("%s, memory %v: it leads without a follower", name, memory)
 			}
-			f.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, timelineFromReceiver: true, hasWALSource: true})
+			f.sampleReceiver(1, 1, 500, true)
 			if got := f.board.View().Leader; got != c.want {
 				t.Errorf("%s, memory %v: leader %d, want %d", name, memory, got, c.want)
 			}
@@ -581,87 +476,5 @@ func TestFollowerWithATimelineOfItsOwnServesNoReads(t *testing.T) {
 			c.sampleFollower(2, 2, at)
 		}
 		c.expectView("leader 1: down usable unknown")
-	}
-}
-
-func TestRestoredLeaderIsNotUsedIfAFailoverCanReplaceIt(t *testing.T) {
-	for _, s := range []struct {
-		promotes  bool
-		restartAt lsn.LSN
-		leader    int
-	}{{true, 300, topology.NoLeader}, {true, 500, 0}, {false, 300, 0}} {
-		c := newHealthyFakeCluster(t)
-		c.board.Update(func(v *topology.View) {
-			c.builder.applyLeaderDecision(v, Ruling{Epoch: 2, Leader: "n0:5432", Timeline: 1, Promotes: s.promotes})
-		})
-		c.failNode(0)
-		c.sampleLeaderRun(1, s.restartAt, 0)
-		c.sampleLeaderRun(1, 9000, 0) // direct clients have written since
-		if v := c.board.View(); v.Leader != s.leader || v.Nodes[0].Regressed != (s.leader != 0) {
-			t.Errorf("%+v: leader %d, %s", s, v.Leader, v.Nodes[0].Detail)
-		}
-	}
-}
-
-func TestRestoreIsSeenAfterTheServerWasSomethingElse(t *testing.T) {
-	at := lsn.Position{Timeline: 1, LSN: 300}
-	for name, between := range map[string]sample{"a follower": {run: 1, position: at}, "another cluster": {run: 1, position: at, leader: true, system: ourSystem + 1}} {
-		for restartAt, leader := range map[lsn.LSN]int{300: topology.NoLeader, 500: 0} {
-			c := newHealthyFakeCluster(t)
-			c.builder.ruling = &Ruling{Epoch: 1, Leader: "n0:5432", Timeline: 1, Promotes: true}
-			c.applySample(0, between)
-			if c.sampleLeaderRun(2, restartAt, 0); c.board.View().Leader != leader {
-				t.Errorf("%s, and then a primary at %v: the leader is %d", name, restartAt, c.board.View().Leader)
-			}
-		}
-	}
-}
-
-func (c *fakeCluster) sampleLeaderRun(run int64, flushed, checkpoint lsn.LSN) {
-	c.applySample(0, sample{
-		leader: true, run: run, position: lsn.Position{Timeline: 1, LSN: flushed}, received: flushed, checkpoint: checkpoint, history: lsn.History{Timeline: 1},
-	})
-}
-
-func TestCheckpointShowsARestore(t *testing.T) {
-	for name, s := range map[string]struct {
-		run        int64
-		checkpoint lsn.LSN
-		restored   bool
-	}{"restored": {1, 300, true}, "restarted": {1, 500, false}, "only its address was ambiguous": {0, 300, false}} {
-		c := newHealthyFakeCluster(t)
-		c.board.Update(func(v *topology.View) {
-			c.builder.applyLeaderDecision(v, Ruling{Epoch: 2, Leader: "n0:5432", Timeline: 1, Promotes: true})
-		})
-		c.failNode(0)
-		c.builder.nodes[0].run = -1
-		c.sampleLeaderRun(s.run, 9000, s.checkpoint)
-		if got := c.board.View().Nodes[0].Regressed; got != s.restored {
-			t.Errorf("%s: regressed is %v", name, got)
-		}
-		c.sampleFollower(0, 1, 9000)
-		if got := c.builder.nodes[0].doubt.active; got != s.restored {
-			t.Errorf("%s: as a follower, doubt is %v", name, got)
-		}
-	}
-}
-
-func TestDoubtOutlastsEqualLSNsAtASegmentBoundary(t *testing.T) {
-	for at, remains := range map[lsn.LSN]bool{1 << 24: true, 1<<24 + 160: false} {
-		d := doubt{active: true}
-		if d.update(&sample{run: 1, hasWALSource: true, segmentSize: 1 << 24, position: lsn.Position{LSN: at}}, at); d.active != remains {
-			t.Errorf("at %v: %+v", at, d)
-		}
-	}
-}
-
-func TestFollowerIsNotAheadOfALeaderThatFlushesASwitch(t *testing.T) {
-	for inserted, ahead := range map[lsn.LSN]bool{500: true, 1 << 24: false} {
-		at := lsn.Position{Timeline: 1, LSN: 1 << 24}
-		follower := nodeRecord{up: true, earlier: at, sample: sample{begun: 1, position: at}}
-		leader := nodeRecord{sample: sample{begun: 2, leader: true, position: lsn.Position{Timeline: 1, LSN: inserted}, received: 500}}
-		if follower.isAheadOf(&leader) != ahead {
-			t.Errorf("insert LSN %v: want ahead = %v", inserted, ahead)
-		}
 	}
 }

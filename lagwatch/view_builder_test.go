@@ -57,6 +57,11 @@ func (c *fakeCluster) sampleFollower(id int, timeline uint32, l lsn.LSN) {
 	c.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: l}, received: l, timelineFromReceiver: true})
 }
 
+// sampleReceiver is like sampleFollower, but also says whether the follower's WAL receiver is connected.
+func (c *fakeCluster) sampleReceiver(id int, timeline uint32, l lsn.LSN, streams bool) {
+	c.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: l}, received: l, timelineFromReceiver: streams, hasWALSource: streams})
+}
+
 func (c *fakeCluster) failNode(id int) {
 	c.now += 10 * ms
 	c.board.Update(func(v *topology.View) { c.builder.applyFailure(v, id, failure{detail: "connection refused"}) })
