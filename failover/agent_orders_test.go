@@ -178,14 +178,3 @@ func TestStartThatAnAgentMayHaveRefusedIsNotAdvised(t *testing.T) {
 		}
 	}
 }
-
-func TestOlderLeaderStaysInUseWhileItsFollowerRestarts(t *testing.T) {
-	for _, followed := range []bool{true, false} {
-		in := newAgentInput()
-		in.Decree, in.Nodes[0].Followed, in.Nodes[2].Failed = Decree{}, followed, "connection refused"
-		in.Nodes[1].Follower, in.Nodes[1].Streaming, in.Nodes[1].Timeline = false, false, 3
-		if s := in.adoptExistingLeader(); s.Blocked != followed {
-			t.Errorf("followed = %t: %+v", followed, s)
-		}
-	}
-}

@@ -214,7 +214,11 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 // only observes and does not promote.
 func (in *Input) adviseOnMissingOrDuplicateLeader() string {
 	if newest, _ := in.findSoleLeader(); newest != nil && in.Decree.Change == nil && in.findOlderLeaderInUse(newest) != nil {
-		return "run lsnproxy server adopt with the address of the server whose data you want to keep"
+		advice := "run lsnproxy server adopt with the address of the server whose data you want to keep"
+		if older := in.findOlderLeaderInUse(newest); older.Follower || !older.isReachable() {
+			advice += "; to keep " + older.Address + ", first start it " + asOwnStartRecipe
+		}
+		return advice
 	}
 	leaders, denied := 0, false
 	for i := range in.Nodes {

@@ -59,7 +59,8 @@ type Node struct {
 	diverged  bool // the follower receives a newer timeline than Timeline, but cannot replay it
 	Followed  bool // a configured node has followed it as the leader of Timeline
 
-	ledHistory lsn.History // History when the node last led Timeline
+	hadFollower bool        // like Followed, but it outlasts a restart as a follower until the node streams
+	ledHistory  lsn.History // History when the node last led Timeline
 
 	commits     lsn.LSN          // leader: covers every commit, also those of direct clients; 0 if unknown
 	commitsSeen topology.Instant // when the sample that found it began
@@ -245,6 +246,7 @@ func (n Node) After(was *Node) Node {
 func (n *Node) updateLeadership(was *Node) {
 	if was.System == n.System && was.Timeline == n.Timeline {
 		n.Wrote, n.WroteIn, n.LedSince, n.Regressed, n.Followed = was.Wrote, was.WroteIn, was.LedSince, was.Regressed, was.Followed
+		n.hadFollower = was.hadFollower || was.Followed
 		if n.ledHistory = was.ledHistory; !was.Follower && was.History.Known() {
 			n.ledHistory = was.History
 		}
@@ -252,7 +254,7 @@ func (n *Node) updateLeadership(was *Node) {
 	if n.Follower {
 		n.LedSince, n.Followed = 0, false
 		if n.Streaming && was.Streaming && n.Replayed > was.Replayed { // it has been rewound or rebuilt
-			n.Wrote, n.Regressed = 0, false
+			n.Wrote, n.Regressed, n.hadFollower = 0, false, false
 		}
 		return
 	}

@@ -347,8 +347,9 @@ func (in *Input) adoptExistingLeader() Step {
 		return Step{Phase: Choose, Blocked: why != reasonNoHealthCheck, Why: why}
 	}
 	if older := in.findOlderLeaderInUse(leader); older != nil {
-		if !in.wasLeaderBeforeRestart(older) || !in.hasStreamingFollowerOn(older.Timeline) {
-			return in.newBlockedStep("%s leads timeline %d without a follower, %s still leads timeline %d, and no record says which is the leader",
+		isProven := older.isReachable() && in.wasLeaderBeforeRestart(older) && in.hasStreamingFollowerOn(older.Timeline) && !in.hasStreamingFollowerOn(leader.Timeline)
+		if !isProven {
+			return in.newBlockedStep("%s leads timeline %d, %s has led timeline %d beside it, and no record says which is the leader",
 				leader.Address, leader.Timeline, older.Address, older.Timeline)
 		}
 		leader = older

@@ -111,13 +111,19 @@ func (in *Input) streamsTimeline(n *Node, timeline uint32) bool {
 	return n.isReachable() && in.inCluster(n) && n.Streaming && n.Timeline == timeline
 }
 
-// findOlderLeaderInUse returns a leader on an older timeline than n's that has had a follower or was the leader
-// before this proxy restarted, while n has no follower; or nil. The newer timeline then proves no leader change.
+// findOlderLeaderInUse returns a server that may be the leader although n has a newer timeline, or nil. It has led an
+// older one beside n with a follower, even if it has stopped since. Or it was the leader before this proxy restarted, and n has no follower.
 func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		if o.isReachable() && in.inCluster(o) && !o.Follower && !o.Dead && o.Timeline < n.Timeline && o.Timeline >= in.newestRecordedTimeline() &&
-			(o.Followed || in.hasStreamingFollowerOn(o.Timeline) || in.wasLeaderBeforeRestart(o)) && !in.hasStreamingFollowerOn(n.Timeline) {
+		if !in.inCluster(o) || o.Dead || o.Timeline >= n.Timeline || o.Timeline < in.newestRecordedTimeline() {
+			continue
+		}
+		leads, hadFollower := o.isReachable() && !o.Follower, o.Followed || o.hadFollower
+		switch {
+		case hadFollower && (leads || o.Led > n.LedSince),
+			leads && in.hasStreamingFollowerOn(o.Timeline),
+			leads && in.wasLeaderBeforeRestart(o) && !in.hasStreamingFollowerOn(n.Timeline):
 			return o
 		}
 	}

@@ -84,7 +84,7 @@ func (b *viewBuilder) resetForNewCluster(v *topology.View, system uint64) {
 	b.flushHistory = flushHistory{markInterval: b.flushHistory.markInterval}
 	b.unobserved = unobservedLeader{}
 	b.leaderHistory = leaderLSNHistory{markInterval: b.leaderHistory.markInterval}
-	b.systemFixed, b.highestTimeline, b.disputed = true, 0, false
+	b.systemFixed, b.highestTimeline, b.disputed, b.contest = true, 0, false, noContest
 	b.lastLeader, b.lastLeaderRun, b.copies = leaderTerm{}, 0, leaderCopies{}
 	b.lease, b.lastNudge = soleProxyLease{}, transactionID{}
 	v.System, v.Segment, v.History, v.Reigns, v.Over = system, 0, lsn.History{}, nil, topology.Snapshot{}

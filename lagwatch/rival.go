@@ -23,6 +23,10 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	if b.initialTimeline.System == v.System {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
 	}
+	if b.contest == lastingContest && b.ruling == nil && !b.isContestDecided(v) {
+		b.ignoreNewerSide(v)
+		return
+	}
 	leader, hasRival := b.findIncumbent(v), false
 	if b.unseenLeader = b.explainUnseenLeader(v, leader); b.unseenLeader != "" {
 		return
@@ -44,7 +48,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	if leader == nil || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.removed && r.position.Timeline > leader.position.Timeline }) {
 		b.rivalTimeline, b.doubtedTimeline = 0, 0 // a real failover may use that number again
 	}
-	b.contested = b.isContested(v, leader, hasRival)
+	b.contest = b.judgeContest(v, leader, hasRival)
 	b.unexplainedTimeline = 0
 	explained := b.findExplainedTimeline(v, leader)
 	for i := range b.nodes {
@@ -71,18 +75,6 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		b.doubtedTimeline = 0
 	}
 	b.unexplainedTimeline = max(b.unexplainedTimeline, b.doubtedTimeline)
-}
-
-// isContested returns the next value of b.contested. A rival's restart does not end the contest while its follower runs.
-func (b *viewBuilder) isContested(v *topology.View, leader *nodeRecord, hasRival bool) bool {
-	if leader == nil || v.History.Timeline != 0 {
-		return false
-	}
-	followsRival := func(r nodeRecord) bool {
-		return r.up && !r.leader && r.belongsToCluster(v) && r.position.Timeline > leader.position.Timeline
-	}
-	isProven := b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline) && !b.hasStreamingFollowerOn(v, b.rivalTimeline)
-	return hasRival && !isProven || b.contested && slices.ContainsFunc(b.nodes, followsRival)
 }
 
 // isDoubtOpen reports whether b.doubtedTimeline may still have a leader. Both timelines may have
@@ -198,7 +190,7 @@ func (b *viewBuilder) findIncumbent(v *topology.View) (leader *nodeRecord) {
 			if r.ledTimeline == r.position.Timeline && (leader == nil || r.up) {
 				leader = r
 			}
-		case r.up && (b.contested || b.hasStreamingFollowerOn(v, r.position.Timeline) || b.wasFollowedBefore(v, r)) && (leader == nil || r.position.Timeline < leader.position.Timeline):
+		case r.up && (b.contest != noContest || b.hasStreamingFollowerOn(v, r.position.Timeline) || b.wasFollowedBefore(v, r)) && (leader == nil || r.position.Timeline < leader.position.Timeline):
 			leader = r
 		}
 	}

@@ -269,45 +269,6 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 	}
 }
 
-// The proxy has no monitor.memory. Node 3 follows node 0, and node 2 may follow node 1, which leads timeline 2.
-func TestOnlyAStopOfOneSideEndsAContest(t *testing.T) {
-	for name, c := range map[string]struct {
-		rivalFollowed bool
-		stopped       []int
-		want          int
-	}{
-		"the older follower stops": {false, []int{3}, topology.NoLeader},
-		"the newer leader stops":   {true, []int{1}, topology.NoLeader},
-		"the newer side stops":     {true, []int{1, 2}, 0},
-		"the older side stops":     {false, []int{3, 0}, 1},
-		"a lone rival stops":       {false, []int{3, 1}, 0},
-	} {
-		f := newFakeCluster(t, 4, lagLimits{})
-		running := map[int]func(){
-			0: func() { f.sampleLeader(0, 1, 500) }, 1: func() { f.sampleLeader(1, 2, 9000, 300) },
-			2: func() { f.sampleReceiver(2, 2, 9000, true) }, 3: func() { f.sampleReceiver(3, 1, 500, true) },
-		}
-		stop := func(id int) { running[id] = func() { f.failNode(id) } }
-		sampleAll := func() {
-			for _, id := range []int{0, 3, 1, 2, 0, 3, 1, 2} {
-				running[id]()
-			}
-		}
-		if !c.rivalFollowed {
-			stop(2)
-		}
-		sampleAll()
-		f.expectLeader(topology.NoLeader)
-		for _, id := range c.stopped {
-			stop(id)
-			sampleAll()
-		}
-		if got := f.board.View().Leader; got != c.want {
-			t.Errorf("%s: leader %d, want %d", name, got, c.want)
-		}
-	}
-}
-
 func TestStartingProxyDoesNotChooseBetweenTwoFollowedTimelines(t *testing.T) {
 	for _, streams := range []bool{true, false} {
 		for _, reachable := range []bool{true, false} {

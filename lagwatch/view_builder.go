@@ -132,9 +132,7 @@ type viewBuilder struct {
 	doubtedTimeline     uint32                // see mayFollowUnseenSuccessor
 	initialTimeline     Timeline              // the newest timeline seen before this Watcher was created
 	acknowledged        func() []lsn.Position // see Options.Acknowledged
-	// contested is set while nothing shows whether a rival has replaced the leader, because this proxy has
-	// started since.
-	contested bool
+	contest             contest
 	// unseenLeader is the result of explainUnseenLeader.
 	unseenLeader string
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
@@ -411,7 +409,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	if b.ruling != nil {
 		return b.findAgreedLeader(v)
 	}
-	if b.contested || b.unseenLeader != "" || b.unexplainedTimeline != 0 {
+	if b.contest != noContest || b.unseenLeader != "" || b.unexplainedTimeline != 0 {
 		return topology.NoLeader
 	}
 	claims, leader := 0, topology.NoLeader
@@ -553,7 +551,7 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but is not the leader that the proxies agreed on", r.position.Timeline)
 	case r.leader && b.unseenLeader != "":
 		return topology.Superseded, b.unseenLeader
-	case r.leader && b.contested:
+	case r.leader && b.contest != noContest:
 		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one and its followers", b.highestTimeline, b.rivalTimeline)
 	case r.leader && r.position.Timeline < b.unexplainedTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but another server has timeline %d: make every node reachable; if that does not help, stop the servers of the wrong timeline", r.position.Timeline, b.unexplainedTimeline)

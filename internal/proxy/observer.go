@@ -24,8 +24,11 @@ func failoverStateInObserveMode(v *topology.View, patroni bool) *admin.FailoverS
 		isNewer := func(n topology.Node) bool {
 			return n.State != topology.Foreign && v.History.Timeline != 0 && v.TimelineNumber(n.Position.Timeline) > v.TimelineNumber(v.History.Timeline)
 		}
+		isUnusedPrimary := func(n topology.Node) bool { return n.State == topology.Superseded && v.History.Timeline == 0 }
 		if i := slices.IndexFunc(v.Nodes, isNewer); i >= 0 {
 			f.Remedy = v.Nodes[i].Address + servers.NewerTimelineAdvice
+		} else if slices.ContainsFunc(v.Nodes, isUnusedPrimary) {
+			f.Remedy = "a server runs as a primary; the list of nodes says why it is not used"
 		} else if next != "" {
 			f.Remedy += ", or promote " + next + ", which has received the most WAL (with Patroni or SELECT pg_promote())"
 		}
