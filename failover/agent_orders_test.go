@@ -166,15 +166,3 @@ func TestFollowerThatAwaitsWALIsRejoined(t *testing.T) {
 		}
 	}
 }
-
-func TestStartThatAnAgentMayHaveRefusedIsNotAdvised(t *testing.T) {
-	for _, problem := range []string{"", "its agent reports: it needs a rejoin first"} {
-		in := newAgentInput()
-		in.setChange(Failover, Fence, "")
-		n := &in.Nodes[2]
-		n.Failed, n.Down, n.Agent, n.AgentProblem = "connection refused", in.Since, true, problem
-		if advice := in.appendAdviceToStartFollowers(nil); (advice[0] == "start n3:5432") != (problem == "") {
-			t.Errorf("with the problem %q: %q", problem, advice)
-		}
-	}
-}

@@ -270,10 +270,8 @@ func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 			advice = append(advice, n.Address+lockAdvice)
 		case n.isAwaitingWAL():
 			advice = append(advice, n.Address+awaitsWALAdvice)
-		case n.Agent && n.AgentProblem != "" && n.Down != 0: // the agent may have refused a harmful start
-			advice = append(advice, "read what the agent of "+n.Address+" reports before you start that server")
 		default:
-			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), "start "+n.Address))
+			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), in.adviseAgainstPlainStart(n), "start "+n.Address))
 		}
 	}
 	return advice

@@ -36,12 +36,33 @@ func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
 		return "it has accepted writes beside the leader, so start it as a follower only after a rejoin; " + RejoinCommand(n.Address, leader)
 	case n.isStartingOrStopping() && n.Agent:
 		return `it is starting or stopping; if that lasts, read its log, and see "Many subtransactions" in docs/agent.md`
+	case in.adviseAgainstPlainStart(n) != "":
+		return in.adviseAgainstPlainStart(n)
 	case n.Agent && in.Mode == Promote && in.Maintenance:
 		return "its agent will start the server after the maintenance window"
 	case n.Agent && in.Mode == Promote:
 		return "its agent will start the server and rejoin it; if that does not happen, check the agent's log"
 	}
 	return "start the server; if it does not stream afterwards, " + RejoinCommand(n.Address, leader)
+}
+
+// adviseAgainstPlainStart says how to bring back an unreachable server that a start could damage, and returns "" for any
+// other. After a crash, a server can follow a new leader with files that only the WAL that was given up explains.
+func (in *Input) adviseAgainstPlainStart(n *Node) string {
+	missed := n.Address + ", which may have missed a leader change"
+	switch hasAgent := n.Agent && in.Mode == Promote; {
+	case hasAgent && n.AgentProblem != "" && n.Down != 0: // it may have refused the start
+		return "read what the agent of " + n.Address + " reports before you start that server"
+	case max(n.Timeline, 1) >= in.Decree.Timeline || in.isManagedByPatroni():
+		return ""
+	case hasAgent && in.Maintenance:
+		return "run lsnproxy maintenance off, so that its agent checks and starts " + missed
+	case hasAgent:
+		return "let its agent check and start " + missed + "; if that does not happen, check the agent's log"
+	case in.Decree.Leader != "" && in.Decree.Change == nil:
+		return "if it has an agent, let that start " + missed + "; otherwise, " + RejoinCommand(n.Address, in.Decree.Leader)
+	}
+	return "start " + missed + `, through its agent if it has one: see "Files that a crash leaves behind" in docs/rejoin.md`
 }
 
 // adviseOnSeveralLeaders says how to get back to one leader.
