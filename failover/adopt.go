@@ -151,11 +151,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	if d := &in.Decree; d.Leader == "" && d.Change == nil && in.findRivalOfStoredLeader() == n {
 		in = *in.withStoredLeader()
 	} else if d.Leader == "" && d.Change == nil {
-		newest, _ := in.findSoleLeader()
-		var older *Node
-		if newest != nil {
-			older = in.findOlderLeaderInUse(newest)
-		}
+		older, _ := in.findOpenChoice()
 		if older == nil {
 			return Step{}, "", errors.New("cannot adopt " + address + ": the proxies are not waiting for a choice; see lsnproxy status")
 		}

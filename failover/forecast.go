@@ -213,16 +213,13 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 // adviseOnMissingOrDuplicateLeader returns advice on how to get exactly one leader, for setups in which the proxy
 // only observes and does not promote.
 func (in *Input) adviseOnMissingOrDuplicateLeader() string {
-	if newest, _ := in.findSoleLeader(); newest != nil && in.Decree.Change == nil && in.findOlderLeaderInUse(newest) != nil {
-		advice := "run lsnproxy server adopt with the address of the server whose data you want to keep"
-		if older := in.findOlderLeaderInUse(newest); older.Follower || !older.isReachable() {
-			advice += "; to keep " + older.Address + ", first start it " + asOwnStartRecipe
-		}
-		return advice
+	if older, newer := in.findOpenChoice(); older != nil {
+		return fmt.Sprintf("run lsnproxy server adopt with %s or %s, whichever has the data that you want to keep; if that server no longer runs as a primary, %s",
+			older.Address, newer.Address, seeChoiceRecipe)
 	}
 	leaders, denied := 0, false
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.Seen != 0 && !n.Follower && n.Timeline >= in.Decree.Timeline {
+		if n := &in.Nodes[i]; n.Seen != 0 && !n.Follower && !n.Dead && n.Timeline >= in.Decree.Timeline {
 			leaders, denied = leaders+1, denied || n.Denial != ""
 		}
 	}

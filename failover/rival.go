@@ -111,30 +111,6 @@ func (in *Input) streamsTimeline(n *Node, timeline uint32) bool {
 	return n.isReachable() && in.inCluster(n) && n.Streaming && n.Timeline == timeline
 }
 
-// findOlderLeaderInUse returns a server that may be the leader although n has a newer timeline, or nil. It has led an
-// older one beside n with a follower, even if it has stopped since. Or it was the leader before this proxy restarted, and n has no follower.
-func (in *Input) findOlderLeaderInUse(n *Node) *Node {
-	for i := range in.Nodes {
-		o := &in.Nodes[i]
-		if !in.inCluster(o) || o.Dead || o.Timeline >= n.Timeline || o.Timeline < in.newestRecordedTimeline() {
-			continue
-		}
-		leads, hadFollower := o.isReachable() && !o.Follower, o.Followed || o.hadFollower
-		switch {
-		case hadFollower && (leads || o.Led > n.LedSince),
-			leads && in.hasStreamingFollowerOn(o.Timeline),
-			leads && in.wasLeaderBeforeRestart(o) && !in.hasStreamingFollowerOn(n.Timeline):
-			return o
-		}
-	}
-	return nil
-}
-
-// wasLeaderBeforeRestart reports whether n is a primary on the remembered timeline that Patroni has not given up.
-func (in *Input) wasLeaderBeforeRestart(n *Node) bool {
-	return n.Seen != 0 && !n.Follower && in.remembered == clusterTimeline{n.System, n.Timeline} && n.Denial == ""
-}
-
 // isPassedOver reports whether the timeline and role of n say nothing about the leader, because the latest leader has
 // remained one beside it: n is a primary that is down or that Patroni keeps denying, or a follower that streams nothing.
 func (in *Input) isPassedOver(n *Node) bool {

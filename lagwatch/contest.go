@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -15,7 +16,7 @@ const (
 	// briefContest is judged again after each sample, which may show that the rival has replaced the leader.
 	briefContest
 	// lastingContest is one in which the leader has had a follower, and commits that the rival lacks. A restart
-	// changes neither fact, so only isContestDecided ends it.
+	// changes neither fact, so only continueContest ends it.
 	lastingContest
 )
 
@@ -38,32 +39,57 @@ func (b *viewBuilder) judgeContest(v *topology.View, leader *nodeRecord, hasRiva
 	return briefContest
 }
 
-// isContestDecided reports whether one side has a primary while no server of the other side runs, or
-// another proxy has chosen the newer side. The older side is the servers on b.highestTimeline.
-func (b *viewBuilder) isContestDecided(v *topology.View) bool {
-	var older, newer struct{ runs, leads bool }
-	for i := range b.nodes {
-		r, side := &b.nodes[i], &older
-		if !r.up || !r.belongsToCluster(v) || r.position.Timeline < b.highestTimeline {
-			continue
-		}
-		if r.leadsForPeer {
-			return true
-		}
-		if r.position.Timeline > b.highestTimeline {
-			side = &newer
-		}
-		side.runs, side.leads = true, side.leads || r.leader
-	}
-	return older.leads && !newer.runs || newer.leads && !older.runs
+// solitude holds the start times of two samples of a primary whose side of a contest runs alone. Failed checks have no
+// time, so that period is measured by the samples that follow them.
+type solitude struct {
+	before topology.Instant // its latest sample when the other side was found down
+	first  topology.Instant // its next one
 }
 
-// ignoreNewerSide makes every newer timeline count as a rival's, also one from a further promotion, so that the
-// older side can still win the contest.
-func (b *viewBuilder) ignoreNewerSide(v *topology.View) {
+func (s solitude) extend(begun topology.Instant) solitude {
+	if s.before = cmp.Or(s.before, begun); s.first == 0 && begun > s.before {
+		s.first = begun
+	}
+	return s
+}
+
+// continueContest reports whether a lasting contest goes on. It ends once one side has run alone for restartGrace, or
+// another proxy has chosen the newer side. Failed checks are no proof by themselves: during a rolling restart, the
+// latest checks of two servers can both have failed although they were never down together.
+func (b *viewBuilder) continueContest(v *topology.View) bool {
+	earlier := b.solitude
+	b.solitude = solitude{}
+	if b.contest != lastingContest || b.ruling != nil || slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.up && r.leadsForPeer }) {
+		return false
+	}
+	if leader := b.findUnopposedPrimary(v); leader != nil {
+		if b.solitude = earlier.extend(leader.begun); b.solitude.first != 0 && leader.begun.Since(b.solitude.first) >= restartGrace {
+			return false
+		}
+	}
+	// Every newer timeline counts as a rival's, also one from a further promotion, so that the older side can still win.
 	for i := range b.nodes {
 		if r := &b.nodes[i]; r.belongsToCluster(v) && r.highestTimeline > b.highestTimeline {
 			b.rivalTimeline, r.highestTimeline = max(b.rivalTimeline, r.highestTimeline), b.highestTimeline
 		}
 	}
+	return true
+}
+
+// findUnopposedPrimary returns a primary of one side if no server of the other side runs, or nil. The older side is
+// the servers on b.highestTimeline.
+func (b *viewBuilder) findUnopposedPrimary(v *topology.View) (leader *nodeRecord) {
+	var older, newer bool
+	for i := range b.nodes {
+		if r := &b.nodes[i]; r.up && r.belongsToCluster(v) && r.position.Timeline >= b.highestTimeline {
+			older, newer = older || r.position.Timeline == b.highestTimeline, newer || r.position.Timeline > b.highestTimeline
+			if r.leader {
+				leader = r
+			}
+		}
+	}
+	if older && newer {
+		return nil
+	}
+	return leader
 }

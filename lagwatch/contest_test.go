@@ -40,6 +40,9 @@ func TestOnlyAStopOfOneSideEndsAContest(t *testing.T) {
 		for _, id := range c.stopped {
 			stop(id)
 			sampleAll()
+			sampleAll()
+			f.now += topology.Instant(restartGrace)
+			sampleAll()
 		}
 		if got := f.board.View().Leader; got != c.want {
 			t.Errorf("%s: leader %d, want %d", name, got, c.want)
@@ -74,10 +77,16 @@ func TestRestartsDoNotEndAContest(t *testing.T) {
 		var down [4]bool
 		for range rapid.IntRange(0, 30).Draw(t, "events") {
 			id, event := rapid.IntRange(0, 3).Draw(t, "node"), rapid.IntRange(0, 2).Draw(t, "event")
-			if down[id] = event == 0 && !down[partner[id]]; down[id] {
+			if down[id] = event == 0; down[id] {
 				c.failNode(id)
 			} else {
 				run(id, event == 1)
+			}
+			if down[id] && down[partner[id]] { // the partner has returned, but is checked only after the other side
+				run(id^1, true)
+				c.expectLeader(topology.NoLeader)
+				run(partner[id], true)
+				down[id^1], down[partner[id]] = false, false
 			}
 			c.now += 1000 * ms
 			c.expectLeader(topology.NoLeader)
@@ -94,6 +103,9 @@ func TestRestartsDoNotEndAContest(t *testing.T) {
 				c.sampleReceiver(id, uint32(winner+1), 300, true)
 			}
 		}
+		run(winner, true)
+		run(winner, true)
+		c.now += topology.Instant(restartGrace)
 		run(winner, true)
 		run(winner, true)
 		c.expectLeader(winner)

@@ -23,8 +23,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	if b.initialTimeline.System == v.System {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
 	}
-	if b.contest == lastingContest && b.ruling == nil && !b.isContestDecided(v) {
-		b.ignoreNewerSide(v)
+	if b.continueContest(v) {
 		return
 	}
 	leader, hasRival := b.findIncumbent(v), false

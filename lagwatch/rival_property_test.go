@@ -60,6 +60,11 @@ func TestTwoFollowedTimelines(t *testing.T) {
 				up[1], up[2], rivalSeen = false, true, false
 				continue
 			}
+			if c.builder.contest == lastingContest && !up[1] && !up[2] {
+				sampleOldServers()
+				c.now += topology.Instant(restartGrace)
+				sampleOldServers()
+			}
 			switch v := c.board.View(); {
 			case v.Leader > 0:
 				t.Fatalf("node %d has replaced a healthy leader whose commits it lacks", v.Leader)

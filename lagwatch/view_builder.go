@@ -133,6 +133,7 @@ type viewBuilder struct {
 	initialTimeline     Timeline              // the newest timeline seen before this Watcher was created
 	acknowledged        func() []lsn.Position // see Options.Acknowledged
 	contest             contest
+	solitude            solitude
 	// unseenLeader is the result of explainUnseenLeader.
 	unseenLeader string
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
