@@ -37,7 +37,7 @@ func (in *Input) explainAgentFence(n *Node, timeline uint32, since topology.Inst
 		// Someone else has promoted the server, and the leader may have failed. The plan decides.
 	case timeline < in.newestRecordedTimeline():
 		return fmt.Sprintf("the server is on timeline %d, but the cluster is on timeline %d", timeline, in.newestRecordedTimeline())
-	case c == nil && in.storedTimeline() == 0 && !in.hasStreamingFollowerOn(timeline) &&
+	case c == nil && in.storedTimeline() == 0 && !in.hasStreamingFollowerOn(timeline) && !in.isOlderChoice(n) &&
 		slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.inCluster(&o) && !o.Dead && o.Timeline > timeline }):
 		return fmt.Sprintf("another server is on a timeline after %d", timeline)
 	}

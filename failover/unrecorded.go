@@ -23,6 +23,12 @@ func (in *Input) findOpenChoice() (older, newer *Node) {
 	return older, newer
 }
 
+// isOlderChoice reports whether n is the older of the two servers between which an operator must choose.
+func (in *Input) isOlderChoice(n *Node) bool {
+	older, _ := in.findOpenChoice()
+	return older != nil && in.isServerAt(n, older.Address)
+}
+
 // findOlderLeaderInUse returns a server that may be the leader although n has a newer timeline, or nil. It has led an
 // older one beside n with a follower, even if it has stopped since. Or it was the leader before this proxy restarted, and n has no follower.
 func (in *Input) findOlderLeaderInUse(n *Node) *Node {

@@ -81,3 +81,13 @@ func TestDeclaringTheOlderPrimaryDeadNeedsTheFlag(t *testing.T) {
 		}
 	}
 }
+
+func TestOlderPrimaryIsNotFencedWhileItCanBeChosen(t *testing.T) {
+	for _, followed := range []bool{true, false} {
+		in, older, _ := newOpenChoice()
+		older.Followed = followed
+		if why := in.explainAgentFence(older, older.Timeline, in.Now); (why == "") != followed {
+			t.Errorf("followed = %t: %q", followed, why)
+		}
+	}
+}
