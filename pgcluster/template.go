@@ -79,7 +79,8 @@ func (n *Node) saveTemplate(ctx context.Context, template string) error {
 	}
 	defer os.RemoveAll(dir)
 	data := filepath.Join(dir, "data")
-	if err := runCommand(ctx, account{}.command(n.dir, "/bin/cp", "-a", n.DataDir(), data)); err != nil {
+	// Most of the WAL segment is zeros, which later copies skip if they are a hole.
+	if err := runCommand(ctx, account{}.command(n.dir, "/bin/cp", "-a", "--sparse=always", n.DataDir(), data)); err != nil {
 		return err
 	}
 	f, err := os.Open(dir)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	groups "sync" // this package declares a variable named sync
 	"testing"
 	"time"
 
@@ -177,14 +178,15 @@ func TestHBAMembershipIsCurrent(t *testing.T) {
 		wantLogin(t, p, ann, "28000 pg_hba.conf rejects")
 		mustExec(t, owner, "REVOKE banned FROM team")
 	}
-	t.Run("concurrently", func(t *testing.T) {
-		for i := range 12 {
+	var logins groups.WaitGroup // parallel subtests would queue behind the whole package, while this cluster runs
+	for i := range 12 {
+		logins.Go(func() {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
-				t.Parallel()
 				wantLogin(t, p, loginAttempt{user: []string{"ann", "banned", "x'\xff"}[i%3], database: "postgres"}, []string{"in as", "28000 pg_hba", "28000 role"}[i%3])
 			})
-		}
-	})
+		})
+	}
+	logins.Wait()
 	mustExec(t, owner, "REVOKE SELECT ON pg_auth_members FROM PUBLIC")
 	wantLogin(t, p, ann, "57P03")
 }
