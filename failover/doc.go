@@ -39,6 +39,7 @@
 //	rival.go        servers that accept writes although no coordinator has promoted them
 //	rival_blocking.go  a rival that blocks a leader change
 //	adopt.go        making such a server the leader
+//	unrecorded.go   two primaries, and no record of which is the leader
 //	node.go         a node's state; synchronous_standby_names
 //	leader_loss.go  deciding that the leader is lost, or back
 //	leader_restored.go  a leader that has lost WAL, or has less than its followers

@@ -54,6 +54,7 @@
 //
 //   - view_builder.go: the choice of the leader, and the state of each node
 //   - rival.go: keeping a healthy leader although another server has a newer timeline
+//   - contest.go: writing to neither of two primaries that a starting proxy finds
 //   - regression.go: a leader that has restarted with less WAL
 //   - reuse.go: two timelines with one number
 //   - lag.go, receiver.go, share.go: lag, its limits, and load-balancing shares
