@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -44,7 +45,7 @@ func TestPage(t *testing.T) {
 	p.takeScreenshots("healthy")
 	p.checkBlockedClients()
 
-	killLeader(t)
+	suspendLeader(t)
 	p.waitFor("the leader failure", `document.querySelector('#verdict.bad') && document.querySelector('#title').textContent.length > 10`)
 	p.takeScreenshots("lost")
 	p.waitFor("the new leader", fmt.Sprintf(`(() => { const l = document.querySelector('.leads .address'); return l && l.textContent !== '%s' && !document.querySelector('#verdict.bad'); })()`, leader))
@@ -117,9 +118,9 @@ func runWorkload(ctx context.Context, conn *pgx.Conn, client int) error {
 	return nil
 }
 
-// killLeader sends SIGKILL to the postmaster of the demo cluster's initial leader, and to no other
-// process.
-func killLeader(t *testing.T) {
+// suspendLeader sends SIGSTOP to the postmaster of the demo cluster's initial leader and to its children.
+// That causes a failover, whereas a killed leader would be started as the leader again.
+func suspendLeader(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), os.Getenv("LSNPROXY_LEADER"))
 	if err != nil {
 		t.Fatal(err)
@@ -128,8 +129,19 @@ func killLeader(t *testing.T) {
 	if err := conn.QueryRow(t.Context(), `SELECT split_part(pg_read_file('postmaster.pid'), E'\n', 1)::int`).Scan(&pid); err != nil {
 		t.Fatal(err)
 	}
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
+	}
+	children, err := os.ReadFile(fmt.Sprintf("/proc/%[1]d/task/%[1]d/children", pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for field := range strings.FieldsSeq(string(children)) {
+		child, err := strconv.Atoi(field)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = syscall.Kill(child, syscall.SIGSTOP) // it may have exited
 	}
 }
 
