@@ -162,7 +162,8 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 	if s.isArchiveCompleteAsOrdered(was) {
 		record.Complete = max(was.Complete, s.order.Archived)
 	}
-	if !s.server.writable && s.order.OtherLeader != "" {
+	// An operator may promote a follower before any leader is recorded. With a guard, it may be a leader that is recovering.
+	if _, hasGuard := readGuard(r.Data, r.Node); !s.server.writable && (s.order.OtherLeader != "" || !hasGuard) {
 		record.Complete = max(record.Complete, rejoiner.NothingArchived)
 	}
 	if timeline := s.server.timeline; s.isRunningLeader() && s.hasCurrentOrder(time.Now()) && s.order.Timeline == timeline {

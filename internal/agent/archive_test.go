@@ -38,6 +38,16 @@ func TestNewLeaderKeepsItsRecordOfTheArchive(t *testing.T) {
 	}
 }
 
+func TestFollowerIsRecordedAsOneBeforeALeaderIsKnown(t *testing.T) {
+	for leads, want := range map[bool]string{false: rejoiner.NothingArchived, true: ""} {
+		r := archiver{agent: &agent{Options: Options{Data: t.TempDir()}}}
+		_, err := r.updateRecord(t.Context(), &state{server: serverState{ready: true, writable: leads}})
+		if got := rejoiner.ReadArchiveRecord(r.Data).Complete; err != nil || got != want {
+			t.Errorf("leads = %t: %q, %v", leads, got, err)
+		}
+	}
+}
+
 func TestArchiveCommandThatHangsIsReported(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"archive_mode": "on", "archive_command": "until test -e ../go; do sleep 0.1; done"}})
