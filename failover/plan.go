@@ -349,7 +349,7 @@ func (in *Input) adoptExistingLeader() Step {
 	if older := in.findOlderLeaderInUse(leader); older != nil {
 		isProven := older.isReachable() && in.wasLeaderBeforeRestart(older) && in.hasStreamingFollowerOn(older.Timeline) && !in.hasStreamingFollowerOn(leader.Timeline)
 		if !isProven {
-			return in.newBlockedStep("%s leads timeline %d, %s has led timeline %d beside it, and no record says which is the leader",
+			return in.newBlockedStep("%s leads timeline %d, %s has led timeline %d, and no record says which is the leader",
 				leader.Address, leader.Timeline, older.Address, older.Timeline)
 		}
 		leader = older

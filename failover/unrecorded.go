@@ -30,16 +30,15 @@ func (in *Input) isOlderChoice(n *Node) bool {
 }
 
 // findOlderLeaderInUse returns a server that may be the leader although n has a newer timeline, or nil. It has led an
-// older one beside n with a follower, even if it has stopped since. Or it was the leader before this proxy restarted, and n has no follower.
+// older one with a follower, even if it has stopped since. Or it was the leader before this proxy restarted, and n has no follower.
 func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
 		if !in.inCluster(o) || o.Dead || o.Timeline >= n.Timeline || o.Timeline < in.newestRecordedTimeline() {
 			continue
 		}
-		leads, hadFollower := o.isReachable() && !o.Follower, o.Followed || o.hadFollower
-		switch {
-		case hadFollower && (leads || o.Led > n.LedSince),
+		switch leads := o.isReachable() && !o.Follower; {
+		case o.Followed, o.hadFollower,
 			leads && in.hasStreamingFollowerOn(o.Timeline),
 			leads && in.wasLeaderBeforeRestart(o) && !in.hasStreamingFollowerOn(n.Timeline):
 			return o

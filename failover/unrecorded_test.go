@@ -9,8 +9,8 @@ import (
 func newOpenChoice() (in *Input, older, newer *Node) {
 	in = newAgentInput()
 	older, newer = &in.Nodes[0], &in.Nodes[1]
-	in.Decree, older.Followed, older.Led = Decree{}, true, older.Seen
-	newer.Follower, newer.Streaming, newer.Timeline, newer.LedSince = false, false, 3, older.Seen-1
+	in.Decree, older.Followed = Decree{}, true
+	newer.Follower, newer.Streaming, newer.Timeline = false, false, 3
 	stopNode(in, &in.Nodes[2])
 	return in, older, newer
 }
@@ -35,8 +35,12 @@ func TestChoiceWithoutARecordOutlastsRestarts(t *testing.T) {
 		"the newer has a follower": {func(in *Input, _ *Node) {
 			in.Nodes[2].Failed, in.Nodes[2].Streaming, in.Nodes[2].Timeline = "", true, 3
 		}, true},
-		"it never had a follower":        {event: func(_ *Input, o *Node) { o.Followed = false }},
-		"it failed before the promotion": {event: func(in *Input, o *Node) { o.Led = in.Nodes[1].LedSince - 1; stopNode(in, o) }},
+		"it never had a follower": {event: func(_ *Input, o *Node) { o.Followed = false }},
+		"both are followers, and the newer leads first": {func(in *Input, o *Node) {
+			sample(o, asFollower)
+			sample(&in.Nodes[1], asFollower)
+			sample(&in.Nodes[1], func(*Node) {})
+		}, true},
 		"it is rejoined": {event: func(_ *Input, o *Node) {
 			sample(o, func(n *Node) { n.Follower, n.Streaming, n.Timeline = true, true, 3 })
 		}},
