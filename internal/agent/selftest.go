@@ -24,7 +24,7 @@ const selfTestTimeouts = 10
 // runSelfTests finds out in advance what would keep the agent from fencing or rejoining its server.
 func (a *agent) runSelfTests(ctx context.Context) {
 	var due time.Time
-	var tested serverState
+	var testedWhileReady bool // since the server last became ready
 	var cleanedPID, triedPID int
 	hasTargetsToCancel := func(s *state) bool {
 		return s.isRunningLeader() && s.order.OtherLeader == "" && s.server.pid != cleanedPID
@@ -40,7 +40,10 @@ func (a *agent) runSelfTests(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		s, changed := a.snapshot()
-		if !s.active || time.Now().Before(due) && s.server.ready == tested.ready || a.newRejoin("").IsBusy() {
+		testedWhileReady = testedWhileReady && s.server.ready
+		// Some checks need a running server, so a start causes a test. A stop does not: the test's programs would slow the restart down.
+		isDue := !time.Now().Before(due) || s.server.ready && !testedWhileReady
+		if !s.active || !isDue || a.newRejoin("").IsBusy() {
 			if hasTargetsToCancel(&s) && s.server.pid != triedPID { // a promotion causes no self-test
 				triedPID = s.server.pid
 				_ = cancelTargets() // the next self-test reports a failure
@@ -62,7 +65,7 @@ func (a *agent) runSelfTests(ctx context.Context) {
 			a.Log.Info("the self-test passes again")
 		}
 		a.update(func(s *state) bool { s.selfTestProblem = problem; return false })
-		if due, tested = time.Now().Add(s.timeout), s.server; problem == "" {
+		if due, testedWhileReady = time.Now().Add(s.timeout), s.server.ready; problem == "" {
 			due = time.Now().Add(selfTestTimeouts * s.timeout)
 		}
 	}

@@ -218,15 +218,6 @@ func (r *Rejoin) CheckSource(ctx context.Context) error {
 	return err
 }
 
-// ReadSetting returns the value that a setting has when the server starts. It changes nothing.
-func (r *Rejoin) ReadSetting(ctx context.Context, name string) (string, error) {
-	h, err := r.locateServer(ctx)
-	if err != nil {
-		return "", err
-	}
-	return h.readSetting(ctx, name)
-}
-
 func findFreeSpace(path string) (uint64, error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(path, &st); err != nil {

@@ -26,6 +26,7 @@
 //	check.go        testing in advance whether a rejoin would work
 //	lock.go         one process at a time; recognizing a rejoin's own files
 //	server.go       finding the local server and its configuration
+//	settings.go     reading that configuration
 //	program.go      running PostgreSQL's programs
 //	environment.go  the server's environment variables
 //	shell.go        the variables that a shell command needs

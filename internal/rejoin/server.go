@@ -260,13 +260,6 @@ func (h *localServer) serverArgs(options ...string) []string {
 	return append([]string{"-c", "config_file=" + h.config}, options...)
 }
 
-// readSetting returns the value that a setting will have when the server starts, using postgres -C.
-func (h *localServer) readSetting(ctx context.Context, name string) (string, error) {
-	args := append([]string{"-D", h.startDir}, h.serverArgs(h.options...)...)
-	out, err := h.runProgramWithEnv(ctx, nil, "postgres", append(args, "-C", name)...)
-	return strings.TrimRight(out.stdout, "\n"), err
-}
-
 // path returns the path of a file in the data directory.
 func (h *localServer) path(name string) string { return filepath.Join(h.data, name) }
 

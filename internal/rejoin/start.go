@@ -86,7 +86,6 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	if err := h.killOrphans(ctx); err != nil {
 		return err
 	}
-	h.warnOfUnsetVariables(ctx)
 	if options == "" {
 		options = shellQuote(h.options)
 	}
@@ -107,6 +106,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 			err = errors.New("it has ended during its start")
 		}
 	}()
+	h.warnOfUnsetVariables(ctx) // it runs programs, for which the start should not wait
 	replayed := h.watchReplay()
 	failure := h.waitWhileProgressing(ctx, func() (bool, progress, error) {
 		select {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -46,7 +44,7 @@ func (r *Rejoin) CancelRecoveryTargets(ctx context.Context) error {
 // configuration. A follower would stop at such a target, or promote itself. An override in
 // postgresql.auto.conf would not do: backups would copy it, and it would cancel their restores' targets.
 func (h *localServer) disableRecoveryTargets(ctx context.Context) error {
-	editErr := errors.Join(h.commentOutTargets(h.config, 0), h.commentOutTargets(h.path(autoConf), 0))
+	editErr := h.commentOutTargets()
 	names, err := h.listRecoveryTargets(ctx)
 	if len(names) > 0 {
 		return errors.Join(fmt.Errorf("remove %s from the server's configuration or its options (postmaster.opts): a follower would obey it", names[0]), editErr)
@@ -54,44 +52,16 @@ func (h *localServer) disableRecoveryTargets(ctx context.Context) error {
 	return err
 }
 
-// maxIncludeDepth is PostgreSQL's limit for nested configuration files.
-const maxIncludeDepth = 10
-
-var includeLine = regexp.MustCompile(`(?i)^\s*include(_if_exists|_dir)?[\s=]+(?:'([^']*)'|([^\s#']+))`)
-
-// commentOutTargets edits a configuration file, and those that it includes.
-func (h *localServer) commentOutTargets(path string, depth int) (err error) {
-	text, _ := os.ReadFile(path) // the caller notices if a setting remains
-	offset := 0
-	for line := range strings.Lines(string(text)) {
-		if m := settingLine.FindStringSubmatch(line); m != nil && isRecoveryTarget(strings.ToLower(m[1]), m[2]) {
-			h.Log.Warn("commenting out a recovery target", "file", path, "line", strings.TrimSpace(line))
-			err = errors.Join(err, writeCommentSign(path, int64(offset), line))
-		} else if m := includeLine.FindStringSubmatch(line); m != nil && depth < maxIncludeDepth {
-			for _, file := range listIncludedFiles(path, m[2]+m[3]) {
-				err = errors.Join(err, h.commentOutTargets(file, depth+1))
-			}
+// commentOutTargets edits the server's configuration files.
+func (h *localServer) commentOutTargets() (err error) {
+	lines, _ := h.readConfigLines() // the caller notices if a setting remains
+	for _, l := range lines {
+		if m := settingLine.FindStringSubmatch(l.text); m != nil && isRecoveryTarget(strings.ToLower(m[1]), m[2]) {
+			h.Log.Warn("commenting out a recovery target", "file", l.path, "line", strings.TrimSpace(l.text))
+			err = errors.Join(err, writeCommentSign(l.path, l.offset, l.text))
 		}
-		offset += len(line)
 	}
 	return err
-}
-
-// listIncludedFiles returns the files that a configuration file includes with the given file or directory name.
-func listIncludedFiles(from, name string) (files []string) {
-	if !filepath.IsAbs(name) {
-		name = filepath.Join(filepath.Dir(from), name)
-	}
-	entries, err := os.ReadDir(name)
-	if err != nil {
-		return []string{name}
-	}
-	for _, e := range entries {
-		if strings.HasSuffix(e.Name(), ".conf") && !strings.HasPrefix(e.Name(), ".") {
-			files = append(files, filepath.Join(name, e.Name()))
-		}
-	}
-	return files
 }
 
 // writeCommentSign overwrites the first character of a line with #. Replacing the file instead could undo

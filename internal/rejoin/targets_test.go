@@ -22,9 +22,9 @@ func TestCommentOutTargets(t *testing.T) {
 	for name, text := range files {
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte(strings.ReplaceAll(text, "^", "")), 0o600))
 	}
-	h := &localServer{Rejoin: new(Rejoin)}
+	h := &localServer{Rejoin: new(Rejoin), data: dir, config: filepath.Join(dir, "postgresql.conf")}
 	h.setDefaults()
-	must(t, h.commentOutTargets(filepath.Join(dir, "postgresql.conf"), 0))
+	must(t, h.commentOutTargets())
 	for name, text := range files {
 		want := strings.NewReplacer("^r", "#", "^ ", "#").Replace(text)
 		if got := string(mustValue(os.ReadFile(filepath.Join(dir, name)))); got != want {
