@@ -116,8 +116,7 @@ func (in Input) planDeclareDead(address string, acceptLoss bool) ([]Declaration,
 	if d.TargetOn != 0 {
 		effect += "\nIt may have been promoted already, so rebuild it from a new base backup before you revive it."
 	}
-	if in.isOlderChoice(&node) {
-		_, newer := in.findOpenChoice()
+	if older, newer := in.findOpenChoice(); older != nil && in.isServerAt(&node, older.Address) {
 		loss := fmt.Sprintf("%s can then become the leader without the commits that %s and its followers have", newer.Address, address)
 		if !acceptLoss {
 			return nil, "", fmt.Errorf("cannot declare %s dead: %s. To accept that, add --accept-data-loss; otherwise %s", address, loss, seeChoiceRecipe)

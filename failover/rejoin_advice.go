@@ -27,7 +27,7 @@ func (in *Input) adviseOnRejoin(n *Node, leader string) string {
 
 // adviseOnUnreachableNode says how a node that does not answer becomes a follower of the given leader.
 func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
-	switch {
+	switch caution := in.adviseAgainstPlainStart(n); {
 	case in.isManagedByPatroni():
 		return "check its host and patronictl list; Patroni starts the server and makes it a follower"
 	case in.Mode == Promote && in.hasLedSinceLeader(n):
@@ -36,8 +36,8 @@ func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
 		return "it has accepted writes beside the leader, so start it as a follower only after a rejoin; " + RejoinCommand(n.Address, leader)
 	case n.isStartingOrStopping() && n.Agent:
 		return `it is starting or stopping; if that lasts, read its log, and see "Many subtransactions" in docs/agent.md`
-	case in.adviseAgainstPlainStart(n) != "":
-		return in.adviseAgainstPlainStart(n)
+	case caution != "":
+		return caution
 	case n.Agent && in.Mode == Promote && in.Maintenance:
 		return "its agent will start the server after the maintenance window"
 	case n.Agent && in.Mode == Promote:

@@ -14,6 +14,7 @@ func TestStartThatMayDamageAServerIsNotAdvised(t *testing.T) {
 		warning, hint string
 	}{
 		"it has missed nothing":   {timeline: 2, warning: "start the server;", hint: "start n3:5432"},
+		"its agent is healthy":    {timeline: 2, agent: true, warning: "its agent will start the server", hint: "start n3:5432"},
 		"its agent has a problem": {timeline: 2, agent: true, problem: "it needs a rejoin first", warning: "read what the agent", hint: "read what the agent"},
 		"its agent will act":      {timeline: 1, agent: true, warning: "let its agent check", hint: "let its agent check"},
 		"in a maintenance window": {timeline: 1, agent: true, window: true, warning: "maintenance off", hint: "maintenance off"},
@@ -27,7 +28,7 @@ func TestStartThatMayDamageAServerIsNotAdvised(t *testing.T) {
 			t.Errorf("%s: the warning says %q, want %q", name, got, c.warning)
 		}
 		in.setChange(Failover, Fence, "")
-		if got := in.appendAdviceToStartFollowers(nil)[0]; !strings.Contains(got, c.hint) || c.timeline == 2 && strings.Contains(got, "missed") {
+		if got := in.appendAdviceToStartFollowers(nil)[0]; !strings.Contains(got, c.hint) || c.hint == "start n3:5432" && got != c.hint {
 			t.Errorf("%s: the hint is %q, want %q", name, got, c.hint)
 		}
 	}

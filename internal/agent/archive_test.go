@@ -39,11 +39,19 @@ func TestNewLeaderKeepsItsRecordOfTheArchive(t *testing.T) {
 }
 
 func TestFollowerIsRecordedAsOneBeforeALeaderIsKnown(t *testing.T) {
-	for leads, want := range map[bool]string{false: rejoiner.NothingArchived, true: ""} {
+	for name, c := range map[string]struct {
+		leads        bool
+		signal, want string
+	}{
+		"follower":          {want: rejoiner.NothingArchived},
+		"leader":            {leads: true},
+		"recovering leader": {signal: `{"timeout": 1}`},
+	} {
 		r := archiver{agent: &agent{Options: Options{Data: t.TempDir()}}}
-		_, err := r.updateRecord(t.Context(), &state{server: serverState{ready: true, writable: leads}})
-		if got := rejoiner.ReadArchiveRecord(r.Data).Complete; err != nil || got != want {
-			t.Errorf("leads = %t: %q, %v", leads, got, err)
+		must(t, os.WriteFile(filepath.Join(r.Data, guardFile), []byte(c.signal), 0o600))
+		_, err := r.updateRecord(t.Context(), &state{server: serverState{ready: true, writable: c.leads}})
+		if got := rejoiner.ReadArchiveRecord(r.Data).Complete; err != nil || got != c.want {
+			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}
 }

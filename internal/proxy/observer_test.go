@@ -47,6 +47,10 @@ func TestObservedFailoverState(t *testing.T) {
 	if f := failoverStateInObserveMode(v, false); !strings.Contains(f.Remedy, "promote n2:1") {
 		t.Errorf("beside another cluster: %q", f.Remedy)
 	}
+	v = b.Update(func(v *topology.View) { v.History.Timeline, v.Nodes[2].State = 0, topology.Superseded })
+	if f := failoverStateInObserveMode(v, false); !strings.HasPrefix(f.Remedy, "a server runs as a primary") {
+		t.Errorf("beside an unused primary: %q", f.Remedy)
+	}
 }
 
 // TestLeaderChanges checks that promotions by external tools appear in the failover history.
