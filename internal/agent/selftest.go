@@ -116,7 +116,7 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 		return fmt.Errorf("the server runs, but closes the connections of agent.connection; check its TLS settings: %w", nodeErr)
 	}
 	if len(a.StartCommand) == 0 {
-		return job.CheckKeepsNameAndPort(ctx)
+		return cmp.Or(job.CheckKeepsNameAndPort(ctx), job.CheckKeepsConfig(ctx))
 	}
 	return nil
 }

@@ -41,6 +41,8 @@ func TestParseOptions(t *testing.T) {
 		`/usr/pgsql-15/bin/postgres "-D" "/data" "--config-file=/data/postgresql.conf" "--listen_addresses=10.0.0.1" "--port=5432"`:                {"/data", "/data/postgresql.conf", "--listen_addresses=10.0.0.1 --port=5432"},
 		`/bin/postgres "-D" "/data" "-p" "50432" "-b" "-c" "listen_addresses="`:                                                                    {"/data", "", ""},
 		`/bin/postgres "-c" "archive_command=cp "%p" "/a/%f"" "-Fp" "5433"`:                                                                        {"", "", `-c archive_command=cp "%p" "/a/%f" -Fp 5433`},
+		`/bin/postgres "-iD" "/data" "-cconfig_file=/a" "-cport=1"`:                                                                                {"/data", "/a", "-i -cport=1"},
+		`/bin/postgres "-Fc" "CONFIG-FILE=/a" "-k" "config_file=/b"`:                                                                               {"", "/a", "-F -k config_file=/b"},
 		`/bin/postgres "-D/data" "-p" "5433" "-c" "cluster_name=a b"`:                                                                              {"/data", "", "-p 5433 -c cluster_name=a b"},
 	} {
 		dir, file, rest := parsePostmasterOpts(text)

@@ -25,8 +25,10 @@
 //	clone.go        a follower from an empty directory
 //	check.go        testing in advance whether a rejoin would work
 //	lock.go         one process at a time; recognizing a rejoin's own files
-//	server.go       finding the local server and its configuration
-//	settings.go     reading that configuration
+//	server.go       finding the local server
+//	config_file.go  finding its configuration
+//	options.go      the command line of its last start
+//	settings.go     reading its settings
 //	program.go      running PostgreSQL's programs
 //	environment.go  the server's environment variables
 //	shell.go        the variables that a shell command needs

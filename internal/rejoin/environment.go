@@ -67,6 +67,16 @@ func hasVariable(env []string, name string) bool {
 	return slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, name+"=") })
 }
 
+// lookUpVariable returns "" for a variable that env lacks.
+func lookUpVariable(env []string, name string) string {
+	for _, variable := range env {
+		if value, found := strings.CutPrefix(variable, name+"="); found {
+			return value
+		}
+	}
+	return ""
+}
+
 // AddMissingVariables returns a copy of env with each wanted variable of own that env lacks.
 func AddMissingVariables(env, own []string, isWanted func(name string) bool) []string {
 	env = slices.Clone(env)

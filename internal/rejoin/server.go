@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -134,120 +132,11 @@ func makeAbsolute(path string) string {
 	return filepath.Clean(abs)
 }
 
-// findConfig locates the configuration file: the one that the server last ran with, the one in the
-// data directory, or Debian's. A file outside the data directory may set data_directory, in which
-// case -D may name the file's directory.
-func (h *localServer) findConfig(ctx context.Context) error {
-	last, _ := os.ReadFile(h.path("postmaster.opts")) // missing if the server never ran here
-	dir, file, options := parsePostmasterOpts(string(last))
-	h.options = options
-	type try struct{ dir, config string }
-	tries := []try{
-		{dir, file},
-		{dir, filepath.Join(dir, "postgresql.conf")},
-		{h.data, h.path("postgresql.conf")},
-		{h.data, h.debianConfig()},
-	}
-	if h.Config != "" {
-		file, err := filepath.Abs(h.Config)
-		if err != nil {
-			return err
-		}
-		tries = []try{{h.data, file}}
-		if _, err := os.Stat(h.path("pg_hba.conf")); err != nil && filepath.Base(file) == "postgresql.conf" {
-			tries = []try{{filepath.Dir(file), file}, {h.data, file}}
-		}
-	}
-	lastErr := errors.New("could not find the server's configuration file: specify it with --config")
-	for _, t := range tries {
-		if _, err := os.Stat(t.config); err != nil || !filepath.IsAbs(t.dir) {
-			continue
-		}
-		h.startDir, h.config = t.dir, t.config
-		data, err := h.readSetting(ctx, "data_directory")
-		if home := filepath.Dir(t.config); data == h.data && isDataDir(home) {
-			// This configuration file belongs to another data directory, and does not set
-			// data_directory.
-			data = home
-		}
-		if err == nil {
-			data, err = filepath.EvalSymlinks(data)
-		}
-		if err == nil && data == h.data {
-			return nil
-		}
-		if lastErr = err; err == nil {
-			lastErr = fmt.Errorf("%s is the configuration of %s, not of %s", t.config, data, h.Data)
-		}
-	}
-	if h.Config != "" {
-		if _, err := os.Stat(h.Config); err != nil {
-			return err
-		}
-	}
-	return lastErr
-}
-
-// debianConfig returns where Debian keeps the configuration of a data directory named VERSION/CLUSTER.
-func (h *localServer) debianConfig() string {
-	return filepath.Join("/etc/postgresql", filepath.Base(filepath.Dir(h.data)), filepath.Base(h.data), "postgresql.conf")
-}
-
 // isDataDir reports whether dir is a PostgreSQL data directory.
 func isDataDir(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "PG_VERSION"))
 	return err == nil
 }
-
-// parsePostmasterOpts parses postmaster.opts, which holds the program and then each argument in double
-// quotes. It returns the -D directory, the config_file value and the remaining arguments. It omits the
-// arguments of a start by pg_upgrade, with which no client could connect.
-func parsePostmasterOpts(text string) (dir, file string, rest []string) {
-	all := splitPostmasterOpts(text)
-	for i := 0; i < len(all); i++ {
-		option := []string{all[i]}
-		if (all[i] == "-D" || all[i] == "-c") && i+1 < len(all) {
-			i++
-			option = append(option, all[i])
-		}
-		last := option[len(option)-1]
-		name, value, _ := strings.Cut(strings.TrimPrefix(last, "--"), "=")
-		switch {
-		case option[0] == "-D":
-			dir = last
-		case strings.HasPrefix(last, "-D"):
-			dir = last[2:]
-		case strings.ReplaceAll(name, "-", "_") == "config_file":
-			file = value
-		default:
-			rest = append(rest, option...)
-		}
-	}
-	if slices.Contains(rest, "-b") {
-		rest = nil
-	}
-	return dir, file, rest
-}
-
-// splitPostmasterOpts returns the arguments in postmaster.opts, where quotes inside them are not escaped. The server
-// takes only options, so a piece that is neither one nor the value of one continues the previous argument.
-func splitPostmasterOpts(text string) (args []string) {
-	const separator = `" "`
-	_, text, found := strings.Cut(strings.TrimSpace(text), ` "`)
-	if !found {
-		return nil
-	}
-	for piece := range strings.SplitSeq(strings.TrimSuffix(text, `"`), separator) {
-		if last := len(args) - 1; last >= 0 && !strings.HasPrefix(piece, "-") && !shortOptions.MatchString(args[last]) {
-			args[last] += separator + piece
-		} else {
-			args = append(args, piece)
-		}
-	}
-	return args
-}
-
-var shortOptions = regexp.MustCompile(`^-[a-zA-Z]+$`)
 
 // hasExternalConfig reports whether the configuration file is outside the data directory.
 func (h *localServer) hasExternalConfig() bool { return filepath.Dir(h.config) != h.data }

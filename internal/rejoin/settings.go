@@ -46,7 +46,7 @@ func (h *localServer) askServerForSetting(ctx context.Context, name string) (str
 // mayBeSet is false only if neither the server's options nor any of its configuration files contain the name, comment lines aside.
 func (h *localServer) mayBeSet(name string) bool {
 	hasName := func(text string) bool {
-		return strings.Contains(strings.ReplaceAll(strings.ToLower(text), "-", "_"), name)
+		return strings.Contains(normalizeSettingName(text), name)
 	}
 	lines, complete := h.readConfigLines()
 	return !complete || slices.ContainsFunc(h.options, hasName) || slices.ContainsFunc(lines, func(l configLine) bool { return hasName(l.text) })
