@@ -90,8 +90,7 @@ func (in *Input) adviseOnBlockedForecast() string {
 	}
 	var advice []string
 	if r, ok := parseSyncStandbyNames(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
-		advice = append(advice, fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()",
-			c.Old, strings.Join(in.followerNames(), ", ")))
+		advice = append(advice, in.adviseOnSyncStandbyNames(c.Old))
 	} else if absent := r.missingStandbyNames(c.Sync.Now); in.Sync && len(absent) > 0 {
 		advice = append(advice, "give the standbys the names (cluster_name or application_name) that synchronous_standby_names lists")
 	}
@@ -290,14 +289,18 @@ func (in *Input) adviseMissingPrivileges() (advice []string) {
 	return advice
 }
 
-// followerNames returns the quoted application names of the reachable followers.
-func (in *Input) followerNames() (names []string) {
+// adviseOnSyncStandbyNames says how to make the reachable followers the leader's synchronous standbys.
+func (in *Input) adviseOnSyncStandbyNames(leader string) string {
+	var names []string
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.isReachable() && in.inCluster(n) && n.Follower {
-			names = append(names, `"`+n.Name+`"`)
+			names = append(names, `"`+strings.NewReplacer(`"`, `""`, "'", "''").Replace(n.Name)+`"`)
 		}
 	}
-	return names
+	if len(names) == 0 {
+		return "once a follower runs, name it in synchronous_standby_names on " + leader
+	}
+	return fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()", leader, strings.Join(names, ", "))
 }
 
 // mostAdvancedFollower returns the promotable follower with the highest receive LSN, or nil.

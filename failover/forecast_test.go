@@ -231,3 +231,16 @@ func TestStandbyAtARecoveryTargetIsNotToBeResumed(t *testing.T) {
 		}
 	}
 }
+
+func TestAdviceOnSyncStandbyNamesIsValidSQL(t *testing.T) {
+	in := newAgentInput()
+	in.Nodes[1].Name = `a'b"c`
+	stopNode(in, &in.Nodes[2])
+	if got := in.adviseOnSyncStandbyNames("n1"); !strings.Contains(got, `'ANY 1 ("a''b""c")'`) {
+		t.Errorf("with quotes in a name: %s", got)
+	}
+	stopNode(in, &in.Nodes[1])
+	if got := in.adviseOnSyncStandbyNames("n1"); strings.Contains(got, "ALTER SYSTEM") {
+		t.Errorf("without a follower: %s", got)
+	}
+}

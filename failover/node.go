@@ -59,8 +59,9 @@ type Node struct {
 	diverged  bool // the follower receives a newer timeline than Timeline, but cannot replay it
 	Followed  bool // a configured node has followed it as the leader of Timeline
 
-	hadFollower bool        // like Followed, but it outlasts a restart as a follower until the node streams
-	ledHistory  lsn.History // History when the node last led Timeline
+	firstLed    topology.Instant // when the node was first seen as a leader, of any timeline
+	hadFollower bool             // like Followed, but it outlasts a restart as a follower until the node streams
+	ledHistory  lsn.History      // History when the node last led Timeline
 
 	commits     lsn.LSN          // leader: covers every commit, also those of direct clients; 0 if unknown
 	commitsSeen topology.Instant // when the sample that found it began
@@ -244,6 +245,9 @@ func (n Node) After(was *Node) Node {
 
 // updateLeadership carries over what is known about the node as the leader of its timeline.
 func (n *Node) updateLeadership(was *Node) {
+	if n.firstLed = was.firstLed; n.firstLed == 0 && !n.Follower {
+		n.firstLed = n.Seen
+	}
 	if was.System == n.System && was.Timeline == n.Timeline {
 		n.Wrote, n.WroteIn, n.LedSince, n.Regressed, n.Followed = was.Wrote, was.WroteIn, was.LedSince, was.Regressed, was.Followed
 		n.hadFollower = was.hadFollower || was.Followed

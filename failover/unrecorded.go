@@ -1,5 +1,7 @@
 package failover
 
+import "slices"
+
 // A coordinator that has no leader record may find two primaries. The newer timeline may be a real
 // successor's or a mistake, so an operator chooses.
 
@@ -30,7 +32,7 @@ func (in *Input) isOlderChoice(n *Node) bool {
 }
 
 // findOlderLeaderInUse returns a server that may be the leader although n has a newer timeline, or nil. It has led an
-// older one with a follower, even if it has stopped since. Or it was the leader before this proxy restarted, and n has no follower.
+// older one with a follower and beside a newer one, even if it has stopped since. Or it was the leader before this proxy restarted, and n has no follower.
 func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
@@ -38,13 +40,20 @@ func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 			continue
 		}
 		switch leads := o.isReachable() && !o.Follower; {
-		case o.Followed, o.hadFollower,
+		case (o.Followed || o.hadFollower) && (leads || in.hasLedBesideNewerPrimary(o)),
 			leads && in.hasStreamingFollowerOn(o.Timeline),
 			leads && in.wasLeaderBeforeRestart(o) && !in.hasStreamingFollowerOn(n.Timeline):
 			return o
 		}
 	}
 	return nil
+}
+
+// hasLedBesideNewerPrimary is false for a leader that had stopped before its successor was seen, as in another tool's switchover.
+func (in *Input) hasLedBesideNewerPrimary(o *Node) bool {
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		return in.inCluster(&n) && n.Timeline > o.Timeline && n.firstLed != 0 && n.firstLed < o.Led
+	})
 }
 
 // wasLeaderBeforeRestart reports whether n is a primary on the remembered timeline that Patroni has not given up.

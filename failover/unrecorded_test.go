@@ -9,8 +9,8 @@ import (
 func newOpenChoice() (in *Input, older, newer *Node) {
 	in = newAgentInput()
 	older, newer = &in.Nodes[0], &in.Nodes[1]
-	in.Decree, older.Followed = Decree{}, true
-	newer.Follower, newer.Streaming, newer.Timeline = false, false, 3
+	in.Decree, older.Followed, older.Led = Decree{}, true, older.Seen
+	newer.Follower, newer.Streaming, newer.Timeline, newer.firstLed = false, false, 3, older.Seen-1
 	stopNode(in, &in.Nodes[2])
 	return in, older, newer
 }
@@ -36,6 +36,15 @@ func TestChoiceWithoutARecordOutlastsRestarts(t *testing.T) {
 			in.Nodes[2].Failed, in.Nodes[2].Streaming, in.Nodes[2].Timeline = "", true, 3
 		}, true},
 		"it never had a follower": {event: func(_ *Input, o *Node) { o.Followed = false }},
+		"it stopped before the promotion": {event: func(in *Input, o *Node) {
+			stopNode(in, o)
+			in.Nodes[1].firstLed = 0
+			sample(&in.Nodes[1], func(n *Node) { n.Seen = o.Led + 1 })
+		}},
+		"the older stops, and the newer is promoted again": {func(in *Input, o *Node) {
+			stopNode(in, o)
+			sample(&in.Nodes[1], func(n *Node) { n.Timeline++ })
+		}, true},
 		"both are followers, and the newer leads first": {func(in *Input, o *Node) {
 			sample(o, asFollower)
 			sample(&in.Nodes[1], asFollower)

@@ -63,7 +63,7 @@ func (j *job) removeLogicalSlots() error { return j.removeSlots(listLogicalSlots
 
 func (j *job) removeSlots(dirs []string) (err error) {
 	for _, dir := range dirs {
-		j.Log.Warn("removing a replication slot from before the leader change; a logical slot's consumer must start again with a new copy of the data", "slot", filepath.Base(dir))
+		j.Log.Warn("removing a replication slot from before the leader change; unless the leader has it as a failover slot, a logical slot's consumer must start again with a new copy of the data", "slot", filepath.Base(dir))
 		// PostgreSQL deletes a directory with this suffix when it starts, so an interruption does no harm.
 		err = errors.Join(err, os.Rename(dir, dir+".tmp"), j.sync(filepath.Dir(dir)), os.RemoveAll(dir+".tmp"))
 	}
