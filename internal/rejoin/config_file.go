@@ -162,23 +162,9 @@ func (r *Rejoin) CheckKeepsConfig(ctx context.Context) error {
 	if rebooted.findConfigGiven(ctx, nil) == nil && isSameFile(h.config, rebooted.config) {
 		now, _ := h.readSetting(ctx, "hba_file") // both have just been read
 		later, _ := rebooted.readSetting(ctx, "hba_file")
-		if isSameFile(now, later) {
+		if now == later || isSameFile(now, later) {
 			return nil
 		}
 	}
 	return fmt.Errorf("after a reboot, %s or its pg_hba.conf would not be found: start the server with absolute paths for -D and config_file", h.config)
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
-}
-
-func isSameFile(a, b string) bool {
-	first, err := os.Stat(a)
-	if err != nil {
-		return false
-	}
-	second, err := os.Stat(b)
-	return err == nil && os.SameFile(first, second)
 }

@@ -13,11 +13,21 @@ import (
 
 // containsDir reports whether one of the paths leads to dir, perhaps through links.
 func containsDir(paths []string, dir string) bool {
-	want, err := os.Stat(dir)
-	return err == nil && slices.ContainsFunc(paths, func(path string) bool {
-		st, err := os.Stat(path)
-		return err == nil && os.SameFile(st, want)
-	})
+	return slices.ContainsFunc(paths, func(path string) bool { return isSameFile(path, dir) })
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+func isSameFile(a, b string) bool {
+	first, err := os.Stat(a)
+	if err != nil {
+		return false
+	}
+	second, err := os.Stat(b)
+	return err == nil && os.SameFile(first, second)
 }
 
 // maxPathSteps ends the search through a cycle of links.
