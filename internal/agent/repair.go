@@ -324,7 +324,7 @@ func (r *repairer) runWhileLeaderIs(ctx context.Context, leader string, f func(c
 func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
 	s, _ := a.snapshot()
 	return &rejoiner.Rejoin{
-		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
+		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, Unattended: true, KeepAll: true, DeleteRedundant: true,
 		Env: a.serverVariables(&s), Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
 }

@@ -171,7 +171,8 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		return fmt.Errorf("cannot copy the leader: %w", err)
 	}
 	defer j.leader.close()
-	if err := j.checkNewServer(ctx, name); err != nil {
+	copiesConfig, err := j.checkNewServer(ctx, name)
+	if err != nil {
 		return fmt.Errorf("cannot copy the leader: %w", err)
 	}
 	spaces, err := j.leader.listTablespaces(ctx, h, "")
@@ -186,6 +187,10 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	}
 	if err == nil {
 		err = j.runBaseBackup(ctx, newDir, "", spaces)
+	}
+	if unused := filepath.Join(newDir, defaultConfigName); err == nil && !copiesConfig && exists(unused) {
+		r.Log.Info("the leader does not use the postgresql.conf in its data directory, so the copy has it as postgresql.conf.unused")
+		err = os.Rename(unused, unused+".unused")
 	}
 	if err == nil && FileMode(newDir) != FileMode(h.data) { // the leader allows group access
 		err = os.Chmod(h.data, 0o750)
@@ -232,31 +237,43 @@ func (h *localServer) clearEmptiedDir() error {
 	return err
 }
 
-// checkNewServer runs the checks that should not wait until a long copy has ended.
-func (j *job) checkNewServer(ctx context.Context, name string) error {
-	var follower, hasConfig, nameTaken, slotTaken bool
+// checkNewServer runs the checks that should not wait until a long copy has ended. It reports whether the copy
+// will have the configuration file that the leader uses.
+func (j *job) checkNewServer(ctx context.Context, name string) (copiesConfig bool, err error) {
+	var follower, nameTaken, slotTaken bool
 	for _, check := range []func(context.Context, *localServer) error{j.leader.checkPrivileges, j.leader.checkIsOtherServer, j.leader.checkIsNotSuperseded} {
 		if err := check(ctx, j.localServer); err != nil {
-			return err
+			return false, err
 		}
 	}
-	err := j.leader.conn.QueryRow(ctx, `SELECT pg_is_in_recovery(), current_setting('server_version_num')::int / 10000,
- (pg_stat_file('postgresql.conf', true)).size IS NOT NULL,
+	var config string
+	var options, lock []byte
+	err = j.leader.conn.QueryRow(ctx, `SELECT pg_is_in_recovery(), current_setting('server_version_num')::int / 10000,
+ (pg_stat_file('postgresql.conf', true)).size IS NOT NULL, COALESCE((SELECT setting FROM pg_settings WHERE name = 'config_file'), ''),
+ pg_read_binary_file('postmaster.opts', 0, (pg_stat_file('postmaster.opts', true)).size, true), pg_read_binary_file('postmaster.pid'),
  lower($1) = lower(current_setting('cluster_name')) OR EXISTS (SELECT FROM pg_stat_replication WHERE lower(application_name) = lower($1)),
  $2 = current_setting('primary_slot_name') OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND active)`,
-		name, j.Slot).Scan(&follower, &j.major, &hasConfig, &nameTaken, &slotTaken)
-	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
+		name, j.Slot).Scan(&follower, &j.major, &copiesConfig, &config, &options, &lock, &nameTaken, &slotTaken)
+	copiesConfig = copiesConfig && !hasOtherConfig(config, string(options), string(lock))
 	switch {
 	case err != nil:
-		return err
+		return false, err
 	case follower:
-		return errSourceIsFollower
+		return false, errSourceIsFollower
 	case nameTaken:
-		return fmt.Errorf("another server has the name %s", name)
+		return false, fmt.Errorf("another server has the name %s", name)
 	case slotTaken:
-		return fmt.Errorf("another server uses the replication slot %s", j.Slot)
-	case j.Config != "" && !exists(j.Config), !hasConfig && !slices.ContainsFunc([]string{j.Config, j.debianConfig()}, exists):
-		return errors.New("the new server has no configuration file: write one, and specify it with --config")
+		return false, fmt.Errorf("another server uses the replication slot %s", j.Slot)
+	case j.Config != "" && !exists(j.Config), !copiesConfig && !slices.ContainsFunc([]string{j.Config, j.debianConfig()}, exists):
+		return false, errors.New("the new server has no configuration file: write one, and specify it with --config")
 	}
-	return errors.Join(j.checkProgram(ctx, "postgres", j.major), j.checkProgram(ctx, "pg_basebackup", j.major))
+	return copiesConfig, errors.Join(j.checkProgram(ctx, "postgres", j.major), j.checkProgram(ctx, "pg_basebackup", j.major))
+}
+
+// hasOtherConfig reports whether a running server is known to use another file than the postgresql.conf in its data directory.
+// It takes the setting config_file, which few roles may read, and the texts of postmaster.opts and postmaster.pid.
+func hasOtherConfig(setting, options, lock string) bool {
+	dir, file, _ := parsePostmasterOpts(options)
+	file = cmp.Or(setting, file, filepath.Join(dir, defaultConfigName))
+	return filepath.IsAbs(file) && filepath.Clean(file) != filepath.Join(parseLockedDataDir(lock), defaultConfigName)
 }

@@ -105,3 +105,43 @@ func TestCloneDuringManySubtransactionsSucceeds(t *testing.T) {
 	must(t, err)
 	s.checkFollows()
 }
+
+func TestHasOtherConfig(t *testing.T) {
+	for _, c := range []struct {
+		setting, options string
+		want             bool
+	}{
+		{"", "postgres", false},
+		{"", `postgres "-D" "data"`, false},
+		{"", `postgres "-D" "/data/"`, false},
+		{"", `postgres "-D" "/etc/db"`, true},
+		{"", `postgres "-D" "/data" "-c" "config_file=/etc/db/postgresql.conf"`, true},
+		{"/etc/db/postgresql.conf", "postgres", true},
+		{"/data/postgresql.conf", "postgres", false},
+	} {
+		if got := hasOtherConfig(c.setting, c.options, "1\n/data\n2\n"); got != c.want {
+			t.Errorf("%+v: got %t", c, got)
+		}
+	}
+}
+
+func TestCloneDoesNotTakeAFileThatTheLeaderDoesNotUse(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, n.Stop(pgcluster.Fast))
+	must(t, leader.WriteFile("postmaster.opts", []byte(`postgres "-c" "config_file=/etc/none/postgresql.conf"`)))
+	r, o := u.newRejoin(n, leader), CloneOptions{Name: "new", NoStart: true}
+	r.Data = n.DataDir() + "-new"
+	must(t, os.Mkdir(r.Data, 0o700))
+	must(t, (&localServer{data: n.DataDir()}).chown(r.Data))
+	if err := r.Clone(soon(t), o); err == nil || !strings.Contains(err.Error(), "has no configuration file") {
+		t.Fatalf("without a file of its own: %v", err)
+	}
+	r.Config = n.DataDir() + ".conf"
+	must(t, os.WriteFile(r.Config, nil, 0o644))
+	must(t, r.Clone(soon(t), o))
+	if path := r.Data + "/postgresql.conf"; exists(path) || !exists(path+".unused") {
+		t.Error("a later rejoin would take the unused file")
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
@@ -81,8 +82,8 @@ func (h *localServer) listConfigCandidates(dir, file string, env []string) ([]co
 	if !isNamed && last.dir != "" {
 		last.file = filepath.Join(last.dir, defaultConfigName)
 	}
-	recorded := []configLocation{last}
-	if !exists(last.dir) {
+	recorded, isGone := []configLocation{last}, isMissingOrEmpty(last.dir)
+	if isGone {
 		recorded = h.guessLocations(last.file)
 	}
 	if h.Config != "" {
@@ -90,7 +91,7 @@ func (h *localServer) listConfigCandidates(dir, file string, env []string) ([]co
 		if err == nil {
 			_, err = os.Stat(given)
 		}
-		if exists(last.dir) && isSameFile(given, last.file) {
+		if !isGone && isSameFile(given, last.file) {
 			return append([]configLocation{{last.dir, given}}, h.guessLocations(given)...), err
 		}
 		return h.guessLocations(given), err
@@ -100,7 +101,9 @@ func (h *localServer) listConfigCandidates(dir, file string, env []string) ([]co
 		return defaults, nil
 	}
 	isExternal, ranHere := !isDataDir(filepath.Dir(last.file)), h.hasLockFileOfItsOwn()
-	isOwnRecord := ranHere || last.dir == "" || exists(last.dir) && !h.isOtherDataDir(last.dir)
+	// A -D that is gone was either the data directory before a move, or a directory for the configuration.
+	mayHaveMoved := last.dir != "" && isGone && !h.Unattended
+	isOwnRecord := ranHere || !mayHaveMoved && !h.isOtherDataDir(last.dir)
 	switch {
 	case isOwnRecord && (last.file == "" || isExternal && !exists(last.file)):
 		return nil, fmt.Errorf("%w; it last ran with %s", errNoConfig, cmp.Or(last.file, file))
@@ -132,15 +135,29 @@ func resolveServerPath(path string, env []string) string {
 	return path
 }
 
+func isMissingOrEmpty(dir string) bool {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return !exists(dir)
+	}
+	return !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" })
+}
+
 // hasLockFileOfItsOwn reports whether a server runs in the data directory, or has crashed there.
 func (h *localServer) hasLockFileOfItsOwn() bool {
 	lock, _ := os.ReadFile(h.path("postmaster.pid")) // missing after a shutdown
-	lines := strings.Split(string(lock), "\n")
-	return len(lines) > 1 && isSameFile(lines[1], h.data)
+	return isSameFile(parseLockedDataDir(string(lock)), h.data)
+}
+
+// parseLockedDataDir returns the data directory that the text of postmaster.pid names, or "".
+func parseLockedDataDir(lock string) string {
+	_, rest, _ := strings.Cut(lock, "\n")
+	dir, _, _ := strings.Cut(rest, "\n")
+	return dir
 }
 
 func (h *localServer) isOtherDataDir(dir string) bool {
-	return isDataDir(dir) && !isSameFile(dir, h.data)
+	return dir != "" && isDataDir(dir) && !isSameFile(dir, h.data)
 }
 
 // debianConfig returns where Debian keeps the configuration of a data directory named VERSION/CLUSTER.

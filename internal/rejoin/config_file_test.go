@@ -23,40 +23,45 @@ func TestFindConfig(t *testing.T) {
 	)
 	for name, c := range map[string]struct {
 		options, env, etc, key string
-		crashed                bool
+		crashed, unattended    bool
 		want, problem          string // -D and config_file, or part of the error
 	}{
-		"never ran":                  {want: inData},
-		"named file":                 {options: named, want: fromEtc},
-		"named file with a typo":     {options: named, etc: typo, problem: "work_mem"},
-		"named file is missing":      {options: "-D @/data -c config_file=@/none/a.conf", problem: "last ran with"},
-		"named without -D":           {options: "-c config_file=@/etc/postgresql.conf", want: fromEtc},
-		"named with a relative -D":   {options: "-D data -c config_file=@/etc/postgresql.conf", want: fromEtc},
-		"relative file":              {options: "-D data -c config_file=etc/postgresql.conf", env: "PWD=@", want: fromEtc},
-		"relative file after reboot": {options: "-D data -c config_file=etc/postgresql.conf", problem: "last ran with"},
-		"relative default file":      {options: "-D data -c config_file=data/postgresql.conf", want: inData},
-		"-D is etc":                  {options: "-D @/etc", etc: setsDir, want: allEtc},
-		"-D is etc, with a typo":     {options: "-D @/etc", etc: setsDir + "\n" + typo, problem: "work_mem"},
-		"PGDATA is etc":              {env: "PGDATA=@/etc", etc: setsDir, want: allEtc},
-		"crash with invisible etc":   {options: "-D @/none", crashed: true, problem: "last ran with"},
-		"crash before a move":        {options: "-D @/etc", etc: "data_directory = '@/other'", crashed: true, problem: "is the configuration of"},
-		"key and -D etc":             {options: "-D @/etc", etc: setsDir, key: "@/etc/postgresql.conf", want: allEtc},
-		"key and -D data":            {options: named, etc: setsDir, key: "@/etc/postgresql.conf", want: fromEtc},
-		"only the key":               {etc: setsDir, key: "@/etc/postgresql.conf", want: allEtc},
-		"key without data_directory": {key: "@/etc/postgresql.conf", want: fromEtc},
-		"key of another server":      {key: "@/other/postgresql.conf", problem: "work_mem"},
-		"copy":                       {options: "-D @/other", want: inData},
-		"copy with a named file":     {options: "-D @/other -c config_file=@/etc/postgresql.conf", want: inData},
-		"copy with -D etc":           {options: "-D @/etc", etc: "data_directory = '@/other'", want: inData},
-		"copy from another host":     {options: "-D @/none -c config_file=@/none/a.conf", want: inData},
-		"moved":                      {options: "-D @/none -c config_file=@/etc/postgresql.conf", want: fromEtc},
+		"never ran":                    {want: inData},
+		"named file":                   {options: named, want: fromEtc},
+		"named file with a typo":       {options: named, etc: typo, problem: "work_mem"},
+		"named file is missing":        {options: "-D @/data -c config_file=@/none/a.conf", problem: "last ran with"},
+		"named without -D":             {options: "-c config_file=@/etc/postgresql.conf", want: fromEtc},
+		"named with a relative -D":     {options: "-D data -c config_file=@/etc/postgresql.conf", want: fromEtc},
+		"relative file":                {options: "-D data -c config_file=etc/postgresql.conf", env: "PWD=@", want: fromEtc},
+		"relative file after reboot":   {options: "-D data -c config_file=etc/postgresql.conf", problem: "last ran with"},
+		"relative default file":        {options: "-D data -c config_file=data/postgresql.conf", want: inData},
+		"-D is etc":                    {options: "-D @/etc", etc: setsDir, want: allEtc},
+		"-D is etc, with a typo":       {options: "-D @/etc", etc: setsDir + "\n" + typo, problem: "work_mem"},
+		"PGDATA is etc":                {env: "PGDATA=@/etc", etc: setsDir, want: allEtc},
+		"crash with invisible etc":     {options: "-D @/none", crashed: true, problem: "last ran with"},
+		"crash before a move":          {options: "-D @/etc", etc: "data_directory = '@/other'", crashed: true, problem: "is the configuration of"},
+		"key and -D etc":               {options: "-D @/etc", etc: setsDir, key: "@/etc/postgresql.conf", want: allEtc},
+		"key and -D data":              {options: named, etc: setsDir, key: "@/etc/postgresql.conf", want: fromEtc},
+		"only the key":                 {etc: setsDir, key: "@/etc/postgresql.conf", want: allEtc},
+		"key without data_directory":   {key: "@/etc/postgresql.conf", want: fromEtc},
+		"key of another server":        {key: "@/other/postgresql.conf", problem: "work_mem"},
+		"copy":                         {options: "-D @/other", want: inData},
+		"copy with a named file":       {options: "-D @/other -c config_file=@/etc/postgresql.conf", want: inData},
+		"copy with -D etc":             {options: "-D @/etc", etc: "data_directory = '@/other'", want: inData},
+		"copy from another host":       {options: "-D @/none -c config_file=@/none/a.conf", want: inData},
+		"moved, with its files":        {options: "-D @/empty", want: inData},
+		"moved, or etc is gone":        {options: "-D @/none", unattended: true, problem: "last ran with"},
+		"moved, or etc is not mounted": {options: "-D @/empty", unattended: true, problem: "last ran with"},
+		"copy, for an agent":           {options: "-D @/other", unattended: true, want: inData},
+		"etc lacks the file":           {options: "-D @/other/etc", problem: "last ran with"},
+		"moved":                        {options: "-D @/none -c config_file=@/etc/postgresql.conf", want: fromEtc},
 	} {
 		root := mustValue(filepath.EvalSymlinks(mustValue(os.MkdirTemp(n.DataDir(), "scene"))))
 		must(t, os.Chmod(root, 0o755))
 		expand := strings.NewReplacer("@", root).Replace
 		files := map[string]string{
 			"data/PG_VERSION": "15", "data/postgresql.conf": "", "data/pg_hba.conf": "", "other/PG_VERSION": "15", "other/postgresql.conf": typo,
-			"etc/postgresql.conf": c.etc, "etc/pg_hba.conf": "",
+			"etc/postgresql.conf": c.etc, "etc/pg_hba.conf": "", "other/etc/pg_hba.conf": "", "empty/lost+found/a": "",
 		}
 		if c.options != "" {
 			files["data/postmaster.opts"] = `postgres "` + strings.ReplaceAll(c.options, " ", `" "`) + `"`
@@ -71,6 +76,7 @@ func TestFindConfig(t *testing.T) {
 		}
 		r := u.newRejoin(n, n)
 		r.Data, r.Config, r.Env = root+"/data", expand(c.key), strings.Fields(expand(c.env))
+		r.Unattended = c.unattended
 		h, err := r.locateServer(soon(t))
 		if got := strings.ReplaceAll(h.startDir+" "+h.config, root+"/", ""); err == nil && got != c.want || err != nil && (c.problem == "" || !strings.Contains(err.Error(), c.problem)) {
 			t.Errorf("%s: got %q and error %v, want %q", name, got, err, cmp.Or(c.want, c.problem))

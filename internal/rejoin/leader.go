@@ -133,8 +133,8 @@ func (s *leaderConn) checkIsOtherServer(ctx context.Context, h *localServer) err
 	if bytes.Equal(ours, theirs) {
 		return fmt.Errorf("the source server is the server in %s itself", h.data)
 	}
-	if lines := strings.Split(string(theirs), "\n"); len(lines) > 1 {
-		ours, _ := os.ReadFile(filepath.Join(lines[1], "postmaster.pid"))
+	if dir := parseLockedDataDir(string(theirs)); dir != "" {
+		ours, _ := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
 		s.sameHost = bytes.Equal(ours, theirs)
 	}
 	return nil

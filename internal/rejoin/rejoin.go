@@ -31,6 +31,10 @@ type Rejoin struct {
 	// server last ran with, then the data directory, then Debian's location.
 	Config string
 
+	// Unattended means that no operator has asked for this work. If the directory with the configuration of the
+	// last start is gone, the data directory is then not assumed to have been moved from there.
+	Unattended bool
+
 	// TablespaceMapping holds OLD=NEW pairs for tablespaces that the leader has and this server
 	// lacks. The tablespace at OLD on the leader is created at NEW on this host.
 	TablespaceMapping []string
