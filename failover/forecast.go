@@ -92,7 +92,7 @@ func (in *Input) adviseOnBlockedForecast() string {
 	if r, ok := parseSyncStandbyNames(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
 		advice = append(advice, in.adviseOnSyncStandbyNames(c.Old))
 	} else if absent := r.missingStandbyNames(c.Sync.Now); in.Sync && len(absent) > 0 {
-		advice = append(advice, "give the standbys the names (cluster_name or application_name) that synchronous_standby_names lists")
+		advice = append(advice, "bring back the standbys that synchronous_standby_names lists, or give the standbys those names (cluster_name or application_name)")
 	}
 	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.NoFailover }) {
 		advice = append(advice, "remove the Patroni tag nofailover from a follower")
@@ -174,6 +174,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		advice = append(advice, c.Old+awaitsWALAdvice)
 	} else if old != nil && !old.Dead && old.stuckOnLock && !old.isReachable() {
 		advice = append(advice, c.Old+lockAdvice)
+	} else if old != nil && !old.Dead && old.isStartingOrStopping() && old.AgentProblem == "" {
+		advice = append(advice, c.Old+" is starting or stopping, so read its log: a shutdown waits up to wal_sender_timeout for a follower that does not answer")
 	} else if old == nil || !old.Dead {
 		caveat := in.qualifyLeaderStart()
 		if old != nil && !old.isReachable() && old.Agent && old.AgentProblem != "" { // it may have refused the start

@@ -244,3 +244,17 @@ func TestAdviceOnSyncStandbyNamesIsValidSQL(t *testing.T) {
 		t.Errorf("without a follower: %s", got)
 	}
 }
+
+func TestLeaderThatIsShuttingDownIsNotToBeStarted(t *testing.T) {
+	for failure, want := range map[string]string{
+		"connection refused": "start n1:5432, which then remains",
+		"FATAL: the database system is shutting down (SQLSTATE 57P03)": "n1:5432 is starting or stopping",
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Nodes[0] = in.Nodes[0].Without(in.Now, Closed, failure)
+		if got := in.adviseOnBlockedStep(Step{Blocked: true}); !strings.HasPrefix(got, want) {
+			t.Errorf("%s: %s", failure, got)
+		}
+	}
+}
