@@ -14,9 +14,9 @@ import (
 
 // pollPatroni periodically asks the node's Patroni agent whether the node is the primary, and reads
 // the node's tags, until ctx ends. GET /primary returns 200 if the node is the primary and holds
-// the leader lock ("Patroni REST API" in Patroni's documentation). The response can only prevent a
-// node from being used as the leader. An unreachable agent prevents nothing, and is logged after
-// the failover timeout.
+// the leader lock ("Patroni REST API" in Patroni's documentation). The response can prevent a
+// node from being used as the leader, and decides between two primaries. An unreachable agent
+// prevents nothing, and is logged after the failover timeout.
 func (p *probe) pollPatroni(ctx context.Context, url string) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.Proxy = nil // the answer of a web proxy would count as Patroni's
@@ -50,7 +50,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 		case p.mu.denied == 0:
 			p.mu.denied = topology.Now()
 		}
-		p.mu.denial = denied
+		p.mu.denial, p.mu.hasLock = denied, err == nil && denied == ""
 		p.mu.Unlock()
 		p.r.wakeMainLoop()
 		if err == nil && time.Since(tagsReadAt) >= patroniTagInterval {
@@ -91,6 +91,12 @@ func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url str
 // Patroni's lock is about to be stopped.
 func (in *Input) isLeadershipDeniedByPatroni(leader *Node) bool {
 	return leader.Denial != "" && in.Now.Since(leader.Denied) >= in.Timeout
+}
+
+// isReplacedByPatroni reports whether only the newer of two primaries has Patroni's lock. The older one's Patroni may have
+// died, which leaves its server running. Patroni will rewind that server, so every further commit there would be lost.
+func isReplacedByPatroni(older, newer *Node) bool {
+	return newer.hasPatroniLock && !older.hasPatroniLock
 }
 
 // sendToPatroni is like client.Do, but its error has no credentials.

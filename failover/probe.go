@@ -61,6 +61,7 @@ type probe struct {
 		reported clusterTimeline
 		refused  map[Do]refusal
 		hook     fallbackHookState
+		hasLock  bool             // see Node.hasPatroniLock
 		denial   string           // the Patroni agent's response if it says that the node is not the primary; otherwise ""
 		denied   topology.Instant // when the Patroni agent first said that the node is not the primary
 		tags     patroniTags      // the last tags that the Patroni agent reported
@@ -117,7 +118,7 @@ func (p *probe) snapshot() Node {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := p.mu.Node
-	n.Denial, n.Denied, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.tags.noFailover
+	n.Denial, n.Denied, n.hasPatroniLock, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.hasLock, p.mu.tags.noFailover
 	n.Woken, n.TimedOut, n.hook = p.mu.woken, p.mu.timedOut, p.mu.hook
 	n.Patroni = p.patroniURL != "" || p.patroni.Load()
 	n.Refused = make(map[Do]string, len(p.mu.refused))

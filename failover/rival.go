@@ -172,6 +172,8 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 		return false
 	case in.awaitsFirstHealthCheck(), leader.Seen == 0 && !in.isLeaderUnreachable(): // this proxy has just started
 		return true
+	case isReplacedByPatroni(leader, rival):
+		return false
 	case leader.Seen == 0: // it may have outlived the promotion before this proxy started
 		return slices.ContainsFunc(in.Nodes, func(n Node) bool {
 			return follows(n) && !in.describePrimary(rival).History.Contains(lsn.Position{Timeline: d.Timeline, LSN: n.Received})

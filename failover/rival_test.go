@@ -369,9 +369,11 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		"its follower restarts beside a copy": {func(in *Input, leader *Node) {
 			leader.Wrote, leader.Replayed, leader.Followed, in.Nodes[1].Failed = 300, 300, true, "refused"
 		}, true},
-		"the commits are unknown": {func(*Input, *Node) {}, true},
-		"its follower has left":   {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
-		"it refuses its follower": {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},
+		"the commits are unknown":      {func(*Input, *Node) {}, true},
+		"the rival has Patroni's lock": {func(in *Input, _ *Node) { in.Nodes[2].hasPatroniLock = true }, false},
+		"both claim that lock":         {func(in *Input, leader *Node) { in.Nodes[2].hasPatroniLock, leader.hasPatroniLock = true, true }, true},
+		"its follower has left":        {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
+		"it refuses its follower":      {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},
 		"it is cut off, but sends WAL": {func(in *Input, leader *Node) {
 			leader.Failed, in.Sights[0].Silent, in.Nodes[1].Seen, in.Nodes[1].Heard = "no answer", time.Minute, in.Now, 0
 		}, true},

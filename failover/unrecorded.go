@@ -36,7 +36,7 @@ func (in *Input) isOlderChoice(n *Node) bool {
 func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		if !in.inCluster(o) || o.Dead || o.Timeline >= n.Timeline || o.Timeline < in.newestRecordedTimeline() {
+		if !in.inCluster(o) || o.Dead || o.Timeline >= n.Timeline || o.Timeline < in.newestRecordedTimeline() || in.Mode == Observe && isReplacedByPatroni(o, n) {
 			continue
 		}
 		switch leads := o.isReachable() && !o.Follower; {

@@ -53,7 +53,8 @@ func TestChoiceWithoutARecordOutlastsRestarts(t *testing.T) {
 		"it is rejoined": {event: func(_ *Input, o *Node) {
 			sample(o, func(n *Node) { n.Follower, n.Streaming, n.Timeline = true, true, 3 })
 		}},
-		"it is declared dead": {event: func(_ *Input, o *Node) { o.Dead = true }},
+		"Patroni has replaced it": {event: func(in *Input, _ *Node) { in.Mode, in.Nodes[1].hasPatroniLock = Observe, true }},
+		"it is declared dead":     {event: func(_ *Input, o *Node) { o.Dead = true }},
 	} {
 		in, older, newer := newOpenChoice()
 		c.event(in, older)
