@@ -27,9 +27,10 @@ type CloneOptions struct {
 }
 
 var (
-	serverName  = regexp.MustCompile(`^[ -~]{1,63}$`)
-	settingPair = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.]*)=(.*)$`)
-	notInSlot   = regexp.MustCompile(`[^a-z0-9_]`)
+	serverName        = regexp.MustCompile(`^[ -~]{1,63}$`)
+	settingPair       = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.]*)=(.*)$`)
+	dataDirectoryLine = regexp.MustCompile(`(?im)^[ \t]*data_directory\b`)
+	notInSlot         = regexp.MustCompile(`[^a-z0-9_]`)
 )
 
 // Clone makes a follower from a new base backup of the leader, in a data directory that is empty or
@@ -188,7 +189,7 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	if err == nil {
 		err = j.runBaseBackup(ctx, newDir, "", spaces)
 	}
-	if unused := filepath.Join(newDir, defaultConfigName); err == nil && !copiesConfig && exists(unused) {
+	if unused := filepath.Join(newDir, defaultConfigName); err == nil && !copiesConfig && exists(unused) && !h.includesDefaultConfig() {
 		r.Log.Info("the leader does not use the postgresql.conf in its data directory, so the copy has it as postgresql.conf.unused")
 		err = os.Rename(unused, unused+".unused")
 	}
@@ -207,6 +208,15 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		return err
 	}
 	return j.moveCopyIntoPlace(newDir)
+}
+
+// includesDefaultConfig reports whether a new server's own configuration includes the postgresql.conf in its data directory.
+func (h *localServer) includesDefaultConfig() bool {
+	var r configReader
+	r.read(cmp.Or(h.Config, h.debianConfig()), 0)
+	return slices.ContainsFunc(r.paths, func(path string) bool {
+		return filepath.Base(path) == defaultConfigName && isSameFile(filepath.Dir(path), h.data)
+	})
 }
 
 // configureCopy makes a base backup a follower, with the given lines after the leader's settings.
@@ -247,14 +257,15 @@ func (j *job) checkNewServer(ctx context.Context, name string) (copiesConfig boo
 		}
 	}
 	var config string
-	var options, lock []byte
+	var inData, options, lock []byte
 	err = j.leader.conn.QueryRow(ctx, `SELECT pg_is_in_recovery(), current_setting('server_version_num')::int / 10000,
- (pg_stat_file('postgresql.conf', true)).size IS NOT NULL, COALESCE((SELECT setting FROM pg_settings WHERE name = 'config_file'), ''),
+ pg_read_binary_file('postgresql.conf', 0, (pg_stat_file('postgresql.conf', true)).size, true), COALESCE((SELECT setting FROM pg_settings WHERE name = 'config_file'), ''),
  pg_read_binary_file('postmaster.opts', 0, (pg_stat_file('postmaster.opts', true)).size, true), pg_read_binary_file('postmaster.pid'),
  lower($1) = lower(current_setting('cluster_name')) OR EXISTS (SELECT FROM pg_stat_replication WHERE lower(application_name) = lower($1)),
  $2 = current_setting('primary_slot_name') OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND active)`,
-		name, j.Slot).Scan(&follower, &j.major, &copiesConfig, &config, &options, &lock, &nameTaken, &slotTaken)
-	copiesConfig = copiesConfig && !hasOtherConfig(config, string(options), string(lock))
+		name, j.Slot).Scan(&follower, &j.major, &inData, &config, &options, &lock, &nameTaken, &slotTaken)
+	// With data_directory, the two paths can differ by a link. A file that initdb has left does not set it.
+	copiesConfig = inData != nil && (dataDirectoryLine.Match(inData) || !hasOtherConfig(config, string(options), string(lock)))
 	switch {
 	case err != nil:
 		return false, err

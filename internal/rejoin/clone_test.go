@@ -144,4 +144,9 @@ func TestCloneDoesNotTakeAFileThatTheLeaderDoesNotUse(t *testing.T) {
 	if path := r.Data + "/postgresql.conf"; exists(path) || !exists(path+".unused") {
 		t.Error("a later rejoin would take the unused file")
 	}
+	h := &localServer{Rejoin: r, data: r.Data}
+	must(t, os.WriteFile(r.Config, []byte("include '"+r.Data+"/postgresql.conf'"), 0o644))
+	if !h.includesDefaultConfig() {
+		t.Error("an included file would be renamed")
+	}
 }

@@ -51,10 +51,8 @@ func (h *localServer) findConfigGiven(ctx context.Context, env []string) error {
 		}
 		h.startDir, h.config = c.dir, c.file
 		data, err := h.readSetting(ctx, "data_directory")
-		if home := filepath.Dir(c.file); data == h.data && isDataDir(home) {
-			// This configuration file belongs to another data directory, and does not set
-			// data_directory.
-			data = home
+		if home := filepath.Dir(c.file); data == h.data && isDataDir(home) && isSameFile(c.dir, h.data) {
+			data = home // the result may only repeat -D, and the file is that directory's
 		}
 		if err == nil {
 			data, err = filepath.EvalSymlinks(data)
@@ -64,7 +62,7 @@ func (h *localServer) findConfigGiven(ctx context.Context, env []string) error {
 			return nil
 		case err == nil:
 			lastErr = fmt.Errorf("%s is the configuration of %s, not of %s", c.file, data, h.Data)
-		case h.isOtherDataDir(c.dir), h.isOtherDataDir(filepath.Dir(c.file)):
+		case !h.Unattended && (h.isOtherDataDir(c.dir) || h.isOtherDataDir(filepath.Dir(c.file))):
 			lastErr = err
 		default:
 			return err
@@ -100,12 +98,11 @@ func (h *localServer) listConfigCandidates(dir, file string, env []string) ([]co
 	if last.file == "" && !isNamed {
 		return defaults, nil
 	}
-	isExternal, ranHere := !isDataDir(filepath.Dir(last.file)), h.hasLockFileOfItsOwn()
-	// A -D that is gone was either the data directory before a move, or a directory for the configuration.
-	mayHaveMoved := last.dir != "" && isGone && !h.Unattended
-	isOwnRecord := ranHere || !mayHaveMoved && !h.isOtherDataDir(last.dir)
+	isExternal, ranHere := !isSameFile(filepath.Dir(last.file), h.data), h.hasLockFileOfItsOwn()
+	// Such a -D was either the data directory before a move or a copy, or a directory for the configuration.
+	mayHaveMoved := !ranHere && !h.Unattended && (last.dir != "" && isGone || h.isOtherDataDir(last.dir))
 	switch {
-	case isOwnRecord && (last.file == "" || isExternal && !exists(last.file)):
+	case !mayHaveMoved && (last.file == "" || isExternal && !exists(last.file)):
 		return nil, fmt.Errorf("%w; it last ran with %s", errNoConfig, cmp.Or(last.file, file))
 	case ranHere && isExternal:
 		return recorded, nil

@@ -22,9 +22,9 @@ func TestFindConfig(t *testing.T) {
 		typo    = "work_mem = 64mb"
 	)
 	for name, c := range map[string]struct {
-		options, env, etc, key string
-		crashed, unattended    bool
-		want, problem          string // -D and config_file, or part of the error
+		options, env, etc, other, key string
+		crashed, unattended           bool
+		want, problem                 string // -D and config_file, or part of the error
 	}{
 		"never ran":                    {want: inData},
 		"named file":                   {options: named, want: fromEtc},
@@ -52,7 +52,12 @@ func TestFindConfig(t *testing.T) {
 		"moved, with its files":        {options: "-D @/empty", want: inData},
 		"moved, or etc is gone":        {options: "-D @/none", unattended: true, problem: "last ran with"},
 		"moved, or etc is not mounted": {options: "-D @/empty", unattended: true, problem: "last ran with"},
-		"copy, for an agent":           {options: "-D @/other", unattended: true, want: inData},
+		"copy, for an agent":           {options: "-D @/other", other: "port = 1", unattended: true, want: inData},
+		"-D is the former directory":   {options: "-D @/other", other: setsDir, want: "other other/postgresql.conf"},
+		"the same, with the key":       {other: setsDir, key: "@/other/postgresql.conf", want: "other other/postgresql.conf"},
+		"the same, with a typo":        {options: "-D @/other", unattended: true, problem: "work_mem"},
+		"the same, after a crash":      {options: "-D @/other", crashed: true, problem: "work_mem"},
+		"valid file of another server": {other: "port = 1", key: "@/other/postgresql.conf", problem: "is the configuration of"},
 		"etc lacks the file":           {options: "-D @/other/etc", problem: "last ran with"},
 		"moved":                        {options: "-D @/none -c config_file=@/etc/postgresql.conf", want: fromEtc},
 	} {
@@ -60,8 +65,8 @@ func TestFindConfig(t *testing.T) {
 		must(t, os.Chmod(root, 0o755))
 		expand := strings.NewReplacer("@", root).Replace
 		files := map[string]string{
-			"data/PG_VERSION": "15", "data/postgresql.conf": "", "data/pg_hba.conf": "", "other/PG_VERSION": "15", "other/postgresql.conf": typo,
-			"etc/postgresql.conf": c.etc, "etc/pg_hba.conf": "", "other/etc/pg_hba.conf": "", "empty/lost+found/a": "",
+			"data/PG_VERSION": "15", "data/postgresql.conf": "", "data/pg_hba.conf": "", "other/PG_VERSION": "15", "other/postgresql.conf": cmp.Or(c.other, typo),
+			"etc/postgresql.conf": c.etc, "etc/pg_hba.conf": "", "other/pg_hba.conf": "", "other/etc/pg_hba.conf": "", "empty/lost+found/a": "",
 		}
 		if c.options != "" {
 			files["data/postmaster.opts"] = `postgres "` + strings.ReplaceAll(c.options, " ", `" "`) + `"`

@@ -31,8 +31,8 @@ type Rejoin struct {
 	// server last ran with, then the data directory, then Debian's location.
 	Config string
 
-	// Unattended means that no operator has asked for this work. If the directory with the configuration of the
-	// last start is gone, the data directory is then not assumed to have been moved from there.
+	// Unattended means that no operator has asked for this work. If the configuration file of the last start is
+	// missing or invalid, the data directory is then not assumed to have been moved or copied from beside it.
 	Unattended bool
 
 	// TablespaceMapping holds OLD=NEW pairs for tablespaces that the leader has and this server

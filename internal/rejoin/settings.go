@@ -69,7 +69,7 @@ func (h *localServer) readConfigLines() (lines []configLine, complete bool) {
 
 type configReader struct {
 	lines      []configLine
-	files      int
+	paths      []string // also of files that could not be read
 	incomplete bool
 }
 
@@ -82,7 +82,7 @@ var includeLine = regexp.MustCompile(`(?i)^\s*include(?:_if_exists|_dir)?[\s=]*(
 
 // read adds the lines of a file, and of those that it includes.
 func (r *configReader) read(path string, depth int) {
-	if r.files++; depth > maxIncludeDepth || r.files > maxConfigFiles {
+	if r.paths = append(r.paths, path); depth > maxIncludeDepth || len(r.paths) > maxConfigFiles {
 		r.incomplete = true
 		return
 	}
