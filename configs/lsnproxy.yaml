@@ -549,8 +549,8 @@ failover:
     #timeout: 30s
   # For mode observe: the URL of each node's Patroni REST API. The proxy does not accept a node
   # as the leader while its agent denies that it is the primary (GET /primary), and stops
-  # writing to the leader once the agent has denied that for failover.timeout. An unreachable
-  # agent has no effect.
+  # writing to the leader once the agent has denied that for failover.timeout. A leader whose
+  # agent is unreachable is kept, unless a primary on a newer timeline has Patroni's lock.
   #   patroni:
   #     - node: 10.0.0.1:5432
   #       url: http://10.0.0.1:8008
