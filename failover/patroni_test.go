@@ -1,11 +1,45 @@
 package failover
 
 import (
+	"context"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 )
+
+func TestOnlyAnAnswerOfPatroniShowsItsLock(t *testing.T) {
+	var status atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		code := int(status.Load())
+		if code == 0 {
+			panic(http.ErrAbortHandler)
+		}
+		w.WriteHeader(code)
+	}))
+	defer server.Close()
+	r := &Runner{o: Options{Timeout: time.Second, Log: slog.New(slog.DiscardHandler)}, wake: make(chan struct{}, 1)}
+	p := newProbe(r, "n1:5432", server.URL)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var polling sync.WaitGroup
+	polling.Go(func() { p.pollPatroni(ctx, server.URL) })
+	defer polling.Wait()
+	defer cancel()
+	for _, code := range []int32{http.StatusOK, http.StatusServiceUnavailable, http.StatusOK, 0} { // 0: no answer
+		status.Store(code)
+		for p.snapshot().hasPatroniLock != (code == http.StatusOK) {
+			select {
+			case <-r.wake:
+			case <-ctx.Done():
+				t.Fatalf("after status %d, hasPatroniLock is still %t", code, code != http.StatusOK)
+			}
+		}
+	}
+}
 
 func TestPatroniMessagesHaveNoPassword(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
