@@ -27,10 +27,9 @@ type CloneOptions struct {
 }
 
 var (
-	serverName        = regexp.MustCompile(`^[ -~]{1,63}$`)
-	settingPair       = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.]*)=(.*)$`)
-	dataDirectoryLine = regexp.MustCompile(`(?im)^[ \t]*data_directory\b`)
-	notInSlot         = regexp.MustCompile(`[^a-z0-9_]`)
+	serverName  = regexp.MustCompile(`^[ -~]{1,63}$`)
+	settingPair = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.]*)=(.*)$`)
+	notInSlot   = regexp.MustCompile(`[^a-z0-9_]`)
 )
 
 // Clone makes a follower from a new base backup of the leader, in a data directory that is empty or
@@ -264,8 +263,7 @@ func (j *job) checkNewServer(ctx context.Context, name string) (copiesConfig boo
  lower($1) = lower(current_setting('cluster_name')) OR EXISTS (SELECT FROM pg_stat_replication WHERE lower(application_name) = lower($1)),
  $2 = current_setting('primary_slot_name') OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND active)`,
 		name, j.Slot).Scan(&follower, &j.major, &inData, &config, &options, &lock, &nameTaken, &slotTaken)
-	// With data_directory, the two paths can differ by a link. A file that initdb has left does not set it.
-	copiesConfig = inData != nil && (dataDirectoryLine.Match(inData) || !hasOtherConfig(config, string(options), string(lock)))
+	copiesConfig = inData != nil && !hasOtherConfig(string(inData), config, string(options), string(lock))
 	switch {
 	case err != nil:
 		return false, err
@@ -282,8 +280,14 @@ func (j *job) checkNewServer(ctx context.Context, name string) (copiesConfig boo
 }
 
 // hasOtherConfig reports whether a running server is known to use another file than the postgresql.conf in its data directory.
-// It takes the setting config_file, which few roles may read, and the texts of postmaster.opts and postmaster.pid.
-func hasOtherConfig(setting, options, lock string) bool {
+// It takes that file's text, the setting config_file, which few roles may read, and the texts of postmaster.opts and postmaster.pid.
+func hasOtherConfig(inData, setting, options, lock string) bool {
+	for line := range strings.Lines(inData) {
+		// With data_directory, the paths below can differ by a link. A file that initdb has left does not set it.
+		if m := settingLine.FindStringSubmatch(line); m != nil && strings.EqualFold(m[1], "data_directory") {
+			return false
+		}
+	}
 	dir, file, _ := parsePostmasterOpts(options)
 	file = cmp.Or(setting, file, filepath.Join(dir, defaultConfigName))
 	return filepath.IsAbs(file) && filepath.Clean(file) != filepath.Join(parseLockedDataDir(lock), defaultConfigName)

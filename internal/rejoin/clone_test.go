@@ -119,9 +119,12 @@ func TestHasOtherConfig(t *testing.T) {
 		{"/etc/db/postgresql.conf", "postgres", true},
 		{"/data/postgresql.conf", "postgres", false},
 	} {
-		if got := hasOtherConfig(c.setting, c.options, "1\n/data\n2\n"); got != c.want {
+		if got := hasOtherConfig("#data_directory = 'ConfigDir'\n", c.setting, c.options, "1\n/data\n2\n"); got != c.want {
 			t.Errorf("%+v: got %t", c, got)
 		}
+	}
+	if hasOtherConfig("port = 1\n Data_Directory='/data'\n", "/link/postgresql.conf", `postgres "-D" "/link"`, "1\n/data\n2\n") {
+		t.Error("a data directory behind a link has its own file")
 	}
 }
 

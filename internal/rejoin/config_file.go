@@ -14,7 +14,8 @@ import (
 )
 
 // A data directory often still has initdb's files although the server uses others. A start with those would change its
-// authentication, archiving and synchronous replication, so they never stand in for a file that is invalid or missing.
+// authentication, archiving and synchronous replication, so they do not stand in for a file that is invalid or missing.
+// The exception is an operator's command on a data directory that may have been moved or copied: see Rejoin.Unattended.
 
 const defaultConfigName = "postgresql.conf"
 
@@ -35,10 +36,15 @@ func (h *localServer) findConfig(ctx context.Context) error {
 	return h.findConfigGiven(ctx, env)
 }
 
+// readLastStart returns the -D, config_file and other options of the server's last start. They are empty if it never ran here.
+func (h *localServer) readLastStart() (dir, file string, options []string) {
+	text, _ := os.ReadFile(h.path("postmaster.opts"))
+	return parsePostmasterOpts(string(text))
+}
+
 // findConfigGiven takes the variables of the server's last start, or nil if they are unknown.
 func (h *localServer) findConfigGiven(ctx context.Context, env []string) error {
-	last, _ := os.ReadFile(h.path("postmaster.opts")) // missing if the server never ran here
-	dir, file, options := parsePostmasterOpts(string(last))
+	dir, file, options := h.readLastStart()
 	h.options = options
 	candidates, err := h.listConfigCandidates(dir, file, env)
 	if err != nil {
@@ -159,25 +165,28 @@ func (h *localServer) isOtherDataDir(dir string) bool {
 
 // debianConfig returns where Debian keeps the configuration of a data directory named VERSION/CLUSTER.
 func (h *localServer) debianConfig() string {
-	return filepath.Join("/etc/postgresql", filepath.Base(filepath.Dir(h.data)), filepath.Base(h.data), "postgresql.conf")
+	return filepath.Join("/etc/postgresql", filepath.Base(filepath.Dir(h.data)), filepath.Base(h.data), defaultConfigName)
 }
 
 // CheckKeepsConfig fails if only the running server's variables show which configuration it uses. They are unknown after a reboot.
 func (r *Rejoin) CheckKeepsConfig(ctx context.Context) error {
-	h, err := r.locateServer(ctx)
+	r.setDefaults()
+	h, err := r.findDataDir()
 	if err != nil || !h.isRunning() {
 		return err
 	}
-	last, _ := os.ReadFile(h.path("postmaster.opts")) // a running server has one
-	if dir, file, _ := parsePostmasterOpts(string(last)); filepath.IsAbs(dir) && (file == "" || filepath.IsAbs(file)) {
+	if dir, file, _ := h.readLastStart(); filepath.IsAbs(dir) && (file == "" || filepath.IsAbs(file)) {
 		return nil
+	}
+	if err := h.findConfig(ctx); err != nil {
+		return err
 	}
 	rebooted := *h
 	if rebooted.findConfigGiven(ctx, nil) == nil && isSameFile(h.config, rebooted.config) {
-		now, _ := h.readSetting(ctx, "hba_file") // both have just been read
-		later, _ := rebooted.readSetting(ctx, "hba_file")
-		if now == later || isSameFile(now, later) {
-			return nil
+		now, nowErr := h.readSetting(ctx, "hba_file")
+		later, laterErr := rebooted.readSetting(ctx, "hba_file")
+		if err := cmp.Or(nowErr, laterErr); err != nil || now == later || isSameFile(now, later) {
+			return err
 		}
 	}
 	return fmt.Errorf("after a reboot, %s or its pg_hba.conf would not be found: start the server with absolute paths for -D and config_file", h.config)

@@ -33,6 +33,7 @@ type Rejoin struct {
 
 	// Unattended means that no operator has asked for this work. If the configuration file of the last start is
 	// missing or invalid, the data directory is then not assumed to have been moved or copied from beside it.
+	// The zero value assumes that, because programs that use failover.Rejoin rely on it.
 	Unattended bool
 
 	// TablespaceMapping holds OLD=NEW pairs for tablespaces that the leader has and this server

@@ -133,17 +133,14 @@ func makeAbsolute(path string) string {
 }
 
 // isDataDir reports whether dir is a PostgreSQL data directory.
-func isDataDir(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, "PG_VERSION"))
-	return err == nil
-}
+func isDataDir(dir string) bool { return exists(filepath.Join(dir, "PG_VERSION")) }
 
 // hasExternalConfig reports whether the configuration file is outside the data directory.
 func (h *localServer) hasExternalConfig() bool { return filepath.Dir(h.config) != h.data }
 
 // serverArgs returns the given options, preceded by a config_file option if the server needs one.
 func (h *localServer) serverArgs(options ...string) []string {
-	if h.config == filepath.Join(h.startDir, "postgresql.conf") {
+	if h.config == filepath.Join(h.startDir, defaultConfigName) {
 		return options
 	}
 	return append([]string{"-c", "config_file=" + h.config}, options...)
