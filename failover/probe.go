@@ -43,7 +43,8 @@ type probe struct {
 	initialized int64
 	checkpoint  lsn.LSN
 
-	commits commitChecker // whether the node can commit while it is a leader
+	commits  commitChecker // whether the node can commit while it is a leader
+	archiver archiverReader
 
 	mu struct {
 		sync.Mutex
@@ -377,15 +378,13 @@ var (
   'Flushed', COALESCE(flush_lsn - '0/0', 0),
   'Replayed', COALESCE(replay_lsn - '0/0', 0),  'Sync', COALESCE(sync_state IN ('sync', 'quorum'), false))) FROM pg_stat_replication
   WHERE ` + standbyCondition + `), '[]')::text,
- COALESCE((SELECT last_archived_wal FROM pg_stat_archiver), ''),
- COALESCE((SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > GREATEST(last_archived_time, pg_postmaster_start_time())), ''),
  current_setting('archive_mode') <> 'off', current_setting('restore_command') <> '', (` + LogicalSlotsQuery + `), ARRAY(` + usableSlotsQuery + `)
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system(), pg_control_checkpoint()`
 )
 
 // runHealthCheck runs one health check and records the result.
-func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
+func (p *probe) runHealthCheck(probing context.Context, conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(probing, p.r.o.Timeout)
 	defer cancel()
 	n := Node{Address: p.address, Seen: topology.Now(), Initialized: p.initialized, Checkpoint: p.checkpoint}
 	var senderPort int
@@ -401,11 +400,14 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	}
 	var senders, slots string
 	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &n.checkpointTimeline, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders,
-		&n.Archived, &n.archiveFailure, &n.archives, &n.restores, &slots, &n.usableSlots)
+		&n.archives, &n.restores, &slots, &n.usableSlots)
 	if err != nil {
 		return err
 	}
 	if err := errors.Join(json.Unmarshal([]byte(senders), &n.Senders), json.Unmarshal([]byte(slots), &n.LogicalSlots)); err != nil {
+		return err
+	}
+	if err := p.addArchiverStatus(ctx, probing, conn, &n); err != nil {
 		return err
 	}
 	if p.r.o.Sync {
