@@ -40,7 +40,29 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 		return nil, err
 	}
 	h.inheritEnvironment()
-	return h, h.findConfig(ctx)
+	if err := h.findConfig(ctx); err != nil {
+		return h, err
+	}
+	if err := h.createStatsDir(ctx); err != nil {
+		h.Log.Warn("could not create stats_temp_directory, without which crash recovery fails", "error", err)
+	}
+	return h, nil
+}
+
+// createStatsDir does what pg_ctlcluster does for PostgreSQL 14. Debian keeps that directory in /run, which a reboot empties.
+func (h *localServer) createStatsDir(ctx context.Context) error {
+	const setting = "stats_temp_directory"
+	if h.major > 14 || !h.mayBeSet(setting) {
+		return nil
+	}
+	dir, err := h.askServerForSetting(ctx, setting)
+	if err != nil || !filepath.IsAbs(dir) || exists(dir) {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o750); err != nil {
+		return err
+	}
+	return h.chown(dir)
 }
 
 // cleanUpDataDir is the part of findServer that works without the configuration file.

@@ -89,7 +89,11 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	if options == "" {
 		options = shellQuote(h.options)
 	}
-	options = strings.TrimSpace(shellQuote(h.serverArgs()) + " " + options)
+	dir, args := h.startDir, h.serverArgs()
+	if h.isOtherDataDir(dir) { // pg_ctl would ignore data_directory, and wait for a postmaster.pid there
+		dir, args = h.data, append([]string{"-D", dir}, args...) // the server takes the last -D
+	}
+	options = strings.TrimSpace(shellQuote(args) + " " + options)
 	log := h.logFile()
 	if st, err := os.Stat(log); err == nil {
 		h.logOffset = st.Size()
@@ -101,7 +105,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	go func() {
 		defer close(ended)
 		DropServicePriority()
-		err = h.runAsServer(ctx, listOOMVariables(os.Environ(), h.serverEnvironment()), "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
+		err = h.runAsServer(ctx, listOOMVariables(os.Environ(), h.serverEnvironment()), "pg_ctl", "start", "-D", dir, "-w", "-t", "1000000", "-l", log, "-o", options)
 		if err == nil && !h.isRunning() { // PostgreSQL 18's pg_ctl takes a follower's failed start for a recovery target's shutdown
 			err = errors.New("it has ended during its start")
 		}

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -59,4 +60,36 @@ func TestStartFailsIfTheServerEndsAlthoughPgCtlSucceeds(t *testing.T) {
 	if err := r.Start(soon(t), ""); err == nil || !strings.Contains(err.Error(), "has ended during its start") {
 		t.Error(err)
 	}
+}
+
+func TestStartWithTheOptionsOfTheOriginalDataDirectory(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	s.chown(os.Mkdir(s.path("../original"), 0o700), "../original")
+	for _, name := range []string{"PG_VERSION", "pg_hba.conf"} {
+		must(t, s.node.WriteFile("../original/"+name, mustValue(os.ReadFile(s.path(name)))))
+	}
+	must(t, s.node.WriteFile("../original/postgresql.conf", []byte("include '"+s.path("postgresql.conf")+"'\ndata_directory = '"+s.path("")+"'")))
+	must(t, s.node.WriteFile("postmaster.opts", []byte(`postgres "-D" "`+s.path("../original")+`"`)))
+	for range 2 { // the second start has the options of the first
+		r := s.newRejoin()
+		r.Timeout = time.Hour // a start that makes no progress counts as done if the server streams
+		must(t, r.Start(soon(t), ""))
+		if got := query(t, s.node, "SHOW hba_file"); got != s.path("../original/pg_hba.conf") {
+			t.Errorf("hba_file is %s", got)
+		}
+		must(t, s.stop("fast"))
+	}
+}
+
+func TestStartAfterARebootHasRemovedTheStatisticsDirectory(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	if mustValue(readMajorVersion(s.node.DataDir())) > 14 {
+		t.Skip("only PostgreSQL 14 has stats_temp_directory")
+	}
+	s.start()
+	must(t, s.stop("immediate"))
+	s.appendLines("postgresql.conf", "stats_temp_directory = '"+s.path("../stats")+"'")
+	must(t, s.newRejoin().Start(soon(t), ""))
 }
