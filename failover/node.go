@@ -127,7 +127,7 @@ type Node struct {
 	Denial string
 	Denied topology.Instant
 
-	hasPatroniLock bool // the Patroni agent's latest response says that the node is the primary
+	hasPatroniLock bool // the Patroni agent's latest response says that the node has the leader lock
 
 	NoFailover bool // the node has the Patroni tag nofailover
 	Priority   int  // a candidate with a higher value is preferred; see also NeverPromote

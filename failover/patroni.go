@@ -3,8 +3,10 @@ package failover
 import (
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"time"
@@ -32,7 +34,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	every := time.NewTicker(p.r.checkInterval())
 	defer every.Stop()
 	for {
-		denied, err := queryPatroniPrimaryStatus(ctx, client, url+"/primary")
+		denied, hasLock, err := queryPatroniPrimaryStatus(ctx, client, url+"/primary")
 		switch {
 		case err == nil:
 			if warned {
@@ -50,7 +52,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 		case p.mu.denied == 0:
 			p.mu.denied = topology.Now()
 		}
-		p.mu.denial, p.mu.hasLock = denied, err == nil && denied == ""
+		p.mu.denial, p.mu.hasLock = denied, hasLock
 		p.mu.Unlock()
 		p.r.wakeMainLoop()
 		if err == nil && time.Since(tagsReadAt) >= patroniTagInterval {
@@ -69,21 +71,26 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 }
 
 // queryPatroniPrimaryStatus returns a description of the agent's response if it denies that its node is
-// the primary, and "" otherwise.
-func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url string) (string, error) {
+// the primary, and "" otherwise. Status 200 alone does not show the lock: a paused Patroni that has lost its
+// configuration store gives it for any primary.
+func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url string) (denial string, hasLock bool, err error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return "", err
+		return "", false, err
 	}
 	response, err := sendToPatroni(client, request)
 	if err != nil {
-		return "", err
+		return "", false, err
 	}
-	_ = response.Body.Close()
-	if response.StatusCode == http.StatusOK {
-		return "", nil
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return fmt.Sprintf("%s answers %s", withoutCredentials(request), response.Status), false, nil
 	}
-	return fmt.Sprintf("%s answers %s", withoutCredentials(request), response.Status), nil
+	var status struct {
+		Unlocked bool `json:"cluster_unlocked"`
+	}
+	isValid := json.NewDecoder(io.LimitReader(response.Body, maxPatroniResponse)).Decode(&status) == nil
+	return "", isValid && !status.Unlocked, nil
 }
 
 // isLeadershipDeniedByPatroni reports whether the leader's Patroni agent has been saying for at least Timeout

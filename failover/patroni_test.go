@@ -13,13 +13,20 @@ import (
 )
 
 func TestOnlyAnAnswerOfPatroniShowsItsLock(t *testing.T) {
-	var status atomic.Int32
+	type answer struct {
+		code    int // 0 for none
+		body    string
+		hasLock bool
+	}
+	var current atomic.Pointer[answer]
+	current.Store(&answer{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		code := int(status.Load())
-		if code == 0 {
+		a := current.Load()
+		if a.code == 0 {
 			panic(http.ErrAbortHandler)
 		}
-		w.WriteHeader(code)
+		w.WriteHeader(a.code)
+		_, _ = w.Write([]byte(a.body))
 	}))
 	defer server.Close()
 	r := &Runner{o: Options{Timeout: time.Second, Log: slog.New(slog.DiscardHandler)}, wake: make(chan struct{}, 1)}
@@ -29,13 +36,23 @@ func TestOnlyAnAnswerOfPatroniShowsItsLock(t *testing.T) {
 	polling.Go(func() { p.pollPatroni(ctx, server.URL) })
 	defer polling.Wait()
 	defer cancel()
-	for _, code := range []int32{http.StatusOK, http.StatusServiceUnavailable, http.StatusOK, 0} { // 0: no answer
-		status.Store(code)
-		for p.snapshot().hasPatroniLock != (code == http.StatusOK) {
+	locked := answer{200, `{"role": "primary", "pause": true}`, true}
+	for _, a := range []answer{
+		locked,
+		{code: 503, body: "{}"},
+		locked,
+		{},
+		locked,
+		{code: 200, body: "<html>"},
+		locked,
+		{code: 200, body: `{"role": "primary", "pause": true, "cluster_unlocked": true}`},
+	} {
+		current.Store(&a)
+		for p.snapshot().hasPatroniLock != a.hasLock {
 			select {
 			case <-r.wake:
 			case <-ctx.Done():
-				t.Fatalf("after status %d, hasPatroniLock is still %t", code, code != http.StatusOK)
+				t.Fatalf("%+v has no effect", a)
 			}
 		}
 	}
@@ -45,7 +62,7 @@ func TestPatroniMessagesHaveNoPassword(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
 	defer server.Close()
 	url := strings.Replace(server.URL, "://", "://admin:hunter2@", 1)
-	denial, err := queryPatroniPrimaryStatus(t.Context(), server.Client(), url)
+	denial, _, err := queryPatroniPrimaryStatus(t.Context(), server.Client(), url)
 	must(t, err)
 	_, err = queryPatroniTags(t.Context(), server.Client(), url)
 	for _, text := range []string{denial, err.Error()} {
@@ -55,7 +72,7 @@ func TestPatroniMessagesHaveNoPassword(t *testing.T) {
 	}
 	server.Close()
 	url = strings.Replace(server.URL, "://", "://hunter2@", 1) + "/?token=hunter2"
-	_, first := queryPatroniPrimaryStatus(t.Context(), server.Client(), url)
+	_, _, first := queryPatroniPrimaryStatus(t.Context(), server.Client(), url)
 	_, second := queryPatroniTags(t.Context(), server.Client(), url)
 	for _, err := range []error{first, second} {
 		if err == nil || strings.Contains(err.Error(), "hunter2") {
