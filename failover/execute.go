@@ -54,8 +54,12 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		p.recordTimeout()
 	}
 	if err != nil && ctx.Err() == nil && r.hooks.hasFallbackHook(s.Do) {
-		r.startFallbackHook(p, in, s, err)
-		return nil
+		slotErr := r.ensureSlotBeforeHook(ctx, in.nodeAt(s.Node), s)
+		if slotErr == nil {
+			r.startFallbackHook(p, in, s, err)
+			return nil
+		}
+		err = slotErr
 	}
 	// A server with a hung disk or an error in its configuration accepts connections, but never applies
 	// ALTER SYSTEM. Retrying at once would keep the coordinator from all other steps.

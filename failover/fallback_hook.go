@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -30,6 +31,19 @@ func fallbackHookName(action Do) string {
 
 func (h *hookRunner) hasFallbackHook(action Do) bool {
 	return fallbackHookName(action) != "" && len(h.command(fallbackHookName(action))) > 0
+}
+
+// ensureSlotBeforeHook fails while a repoint hook would leave its follower without a replication slot, because the step
+// is not repeated after the hook. If the role may not create slots, that is left to the hook.
+func (r *Runner) ensureSlotBeforeHook(ctx context.Context, n *Node, s Step) error {
+	if s.Do != RepointNode || n.Slot == "" {
+		return nil
+	}
+	err := r.withConn(ctx, s.To, func(conn *pgx.Conn) error { return ensureSlot(ctx, conn, n.Slot) })
+	if pgops.IsPermissionDenied(err) {
+		return nil
+	}
+	return err
 }
 
 // startFallbackHook starts the hook for a step whose SQL has failed. Only its timeout ends it, because it may be

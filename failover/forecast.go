@@ -393,7 +393,7 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, "cannot reconnect while its replay is paused", "run SELECT pg_wal_replay_resume() on it"})
 		case !n.Streaming && n.restoreTime > max(in.Timeout, in.Now.Since(n.lastProgress())/2):
 			all = append(all, Concern{n.Address, "waits for restore_command, and does not stream meanwhile", "check the WAL archive, and end the command if it hangs"})
-		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
+		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline && (n.Delayed || !in.lacksSlot(n)):
 			advice := "point its primary_conninfo to " + leader.Address + " and check its log"
 			if n.Delayed && n.Upstream == leader.Address {
 				advice = "wait until its delay has passed; if its log then says that the leader has removed WAL, run lsnproxy rejoin on its host"

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func runHookScript(ctx context.Context, hook, script string) error {
@@ -83,4 +85,32 @@ func TestSummarizerIsWokenAfterAPromoteHookHasEnded(t *testing.T) {
 		reloads[at] = true
 		return len(reloads) > 4
 	})
+}
+
+func TestRepointHookWaitsForTheFollowersSlot(t *testing.T) {
+	t.Parallel()
+	admin := startCluster(t, fastOptions(), pgcluster.Options{Followers: 1, Settings: map[string]string{"max_replication_slots": "8"}})
+	admin.Close()
+	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor")
+	admin.awaitValue(1, "SELECT count(*) FROM pg_roles WHERE rolname = 'failover'", "1")
+	must(t, admin.nodes[1].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port=1"))
+	admin.awaitValue(0, "SELECT active FROM pg_replication_slots WHERE slot_name = 'node2'", "false")
+	admin.exec(0, "SELECT pg_drop_replication_slot('node2')",
+		"SELECT pg_create_physical_replication_slot('other' || n) FROM generate_series(1, 8 - (SELECT count(*) FROM pg_replication_slots)) AS n")
+	ran := filepath.Join(t.TempDir(), "ran")
+	o := fastOptions()
+	o.User, o.NoRecord, o.Hooks.Repoint = "failover", true, []string{"touch", ran}
+	w := &testCluster{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
+	w.startProxy()
+	w.awaitLeader(0, 1)
+	p := w.probeFor(w.nodes[1].Addr())
+	hasRun := func() bool { _, err := os.Stat(ran); return err == nil }
+	eventually(t, "the step fails", func() bool { return p.snapshot().Refused[RepointNode] != "" })
+	if hasRun() {
+		t.Fatal("the hook has run, although the leader has no free slot")
+	}
+	w.exec(0, "SELECT pg_drop_replication_slot('other1')")
+	p.clearFailedActions()
+	eventually(t, "the hook runs", hasRun)
+	w.awaitValue(0, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'node2'", "1")
 }
