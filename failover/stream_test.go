@@ -31,7 +31,7 @@ func TestWALStreamIsNotListedAsStandby(t *testing.T) {
 	defer withSlot.Close(ctx)
 	pgtest.Must(t, withSlot.Exec(ctx, "CREATE_REPLICATION_SLOT backup TEMPORARY PHYSICAL").Close())
 	var text string
-	pgtest.Must(t, conn.QueryRow(ctx, positionQuery).Scan(nil, nil, nil, nil, nil, nil, nil, nil, &text, nil, nil, nil, nil, nil, nil))
+	pgtest.Must(t, conn.QueryRow(ctx, positionQuery).Scan(nil, nil, nil, nil, nil, nil, nil, nil, &text, nil, nil, nil, nil))
 	var senders []Sender
 	pgtest.Must(t, json.Unmarshal([]byte(text), &senders))
 	slices.SortFunc(senders, func(a, b Sender) int { return cmp.Compare(a.Name, b.Name) })
