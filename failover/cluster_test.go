@@ -250,6 +250,7 @@ func TestMissingPrivileges(t *testing.T) {
 	if got := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(got, pgops.DetachedDir) {
 		t.Errorf("without the right to, it was repointed: %s", got)
 	}
+	w.skipBefore("15", "GRANT ALTER SYSTEM")
 	w.exec(1, `GRANT EXECUTE ON FUNCTION pg_reload_conf, pg_wal_replay_resume TO failover`,
 		`GRANT ALTER SYSTEM ON PARAMETER primary_conninfo, recovery_min_apply_delay, default_transaction_read_only, synchronous_standby_names TO failover`)
 	// Repoint the follower by hand, because it receives the new grants only through replication.

@@ -13,6 +13,7 @@ func TestFullFollowers(t *testing.T) {
 	admin := startCluster(t, fastOptions(), pgcluster.Options{Followers: 2, Settings: map[string]string{
 		"max_connections": "100", "superuser_reserved_connections": "88",
 	}})
+	admin.skipBefore("15", "GRANT ALTER SYSTEM")
 	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor",
 		"GRANT EXECUTE ON FUNCTION pg_promote, pg_reload_conf, pg_wal_replay_resume TO failover",
 		"GRANT ALTER SYSTEM ON PARAMETER primary_conninfo, recovery_min_apply_delay, default_transaction_read_only, synchronous_standby_names TO failover")

@@ -22,6 +22,7 @@ import (
 func TestDocumentedPrivileges(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), pgcluster.Options{Followers: 1})
+	w.skipBefore("15", "GRANT ALTER SYSTEM")
 	w.exec(0, "CREATE ROLE app LOGIN", "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor, pg_signal_backend",
 		"GRANT EXECUTE ON FUNCTION pg_reload_conf TO failover", "GRANT ALTER SYSTEM ON PARAMETER default_transaction_read_only TO failover")
 	w.awaitReceived(1)
@@ -100,9 +101,7 @@ func TestAlterSystemThatIsOffIsReported(t *testing.T) {
 	o := fastOptions()
 	o.Sync = true
 	w := startCluster(t, o, pgcluster.Options{})
-	if w.mustQuery(0, "SELECT current_setting('server_version_num')") < "170000" {
-		t.Skip("allow_alter_system came with PostgreSQL 17")
-	}
+	w.skipBefore("17", "allow_alter_system")
 	for _, value := range []string{"on", "off"} {
 		must(t, w.nodes[0].WriteFile("postgresql.auto.conf", []byte("allow_alter_system = "+value+"\n")))
 		w.exec(0, "SELECT pg_reload_conf()")

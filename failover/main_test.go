@@ -207,6 +207,14 @@ func (w *testCluster) exec(i int, sql ...string) {
 	}
 }
 
+// skipBefore skips the test on a PostgreSQL version that lacks the named feature.
+func (w *testCluster) skipBefore(major, feature string) {
+	w.t.Helper()
+	if w.mustQuery(len(w.nodes)-1, "SELECT current_setting('server_version_num')") < major { // the first node is often the one that was killed
+		w.t.Skipf("%s came with PostgreSQL %s", feature, major)
+	}
+}
+
 // mustQuery returns the value of an SQL expression on node i as text.
 func (w *testCluster) mustQuery(i int, sql string) string {
 	w.t.Helper()

@@ -11,6 +11,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 packages="./route ./lagwatch ./pool ./backend ./pgcluster ./internal/auth ./internal/definitions ./internal/servers ./internal/wal ./session"
+# The servers from npm lack the programs that these need.
+failover_packages="./failover ./internal/agent ./internal/rejoin"
 
 # install_from_conda MAJOR DIRECTORY installs the newest release of MAJOR into DIRECTORY/native.
 install_from_conda() {
@@ -57,8 +59,8 @@ fi
 [ $# -gt 0 ] || set -- 14 16 17 18 19
 for major; do
 	install_server "$major"
-	skipped='^$'
-	[ -x "$bin/pg_basebackup" ] || skipped='TestReplicationConnections|TestServerCrash$|TestServerWraparound$'
+	skipped='^$' more=$failover_packages
+	[ -x "$bin/pg_basebackup" ] || skipped='TestReplicationConnections|TestServerCrash$|TestServerWraparound$' more=
 	"$bin/postgres" --version
-	PATH=$bin:$PATH go test -count=1 -timeout 20m -run "${TESTS:-.}" -skip "$skipped" $packages
+	PATH=$bin:$PATH go test -count=1 -timeout 20m -run "${TESTS:-.}" -skip "$skipped" $packages $more
 done

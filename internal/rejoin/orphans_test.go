@@ -76,6 +76,9 @@ func TestRewindReplacesALostCopyWhoseOIDTheLeaderHasReused(t *testing.T) {
 	for _, isFollower := range []bool{false, true} {
 		u := newUnattended(t, 2, map[string]string{"autovacuum": "off"})
 		old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+		if mustValue(readMajorVersion(old.DataDir())) < 15 {
+			t.Skip("PostgreSQL 14 replays each CREATE DATABASE by replacing the whole directory")
+		}
 		query(t, old, "CREATE DATABASE shop")
 		queryIn(t, u, old, "shop", "CREATE TABLE items AS SELECT 1 AS n")
 		must(t, errors.Join(old.Stop(pgcluster.Fast), old.Start(soon(t)))) // gives up the reserved OIDs

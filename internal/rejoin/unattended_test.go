@@ -225,6 +225,9 @@ func TestRecoverLostRow(t *testing.T) {
 		t.Errorf("summary.txt:\n%s", summary)
 	}
 
+	if mustValue(readMajorVersion(old.DataDir())) < 15 {
+		t.Skip("PostgreSQL 14 waits for the end of a backup after any backup_label, as the manual says")
+	}
 	scratch := filepath.Join(old.DataDir(), "../copy")
 	t.Cleanup(func() { _ = old.Command(u.cluster.Program("pg_ctl"), "stop", "-m", "immediate", "-D", scratch).Run() })
 	cmd := old.Command("timeout", "60", "sh", "-ec", readRecipe(t, "pg_basebackup"))
@@ -364,6 +367,8 @@ func TestRejoinStartsTheNextTimelineAsPostgreSQLDid(t *testing.T) {
 		u := newUnattended(t, 2, map[string]string{"restore_command": "false", "archive_mode": "always"})
 		old, second, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
 		t.Cleanup(mustValue(old.Hush(soon(t)))) // a record after the promotion would need a rewind
+		query(t, old, "VACUUM pg_proc")         // or a lookup could prune a page there
+		u.insert(old, "last")
 		u.awaitRows(second, old)
 		must(t, leader.Stop(pgcluster.Fast))
 		u.promote(second)
