@@ -11,6 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -247,8 +248,12 @@ func (s *session) importToken(text string) error {
 		return nil
 	}
 	v := s.srv.board.View()
-	if !anyNodeReachedToken(v, t) {
-		leader, ok := s.awaitLeaderPosition(topology.Now(), time.Now().Add(s.srv.options().LeaderWait))
+	for deadline := time.Now().Add(s.srv.options().LeaderWait); !anyNodeReachedToken(v, t); v = s.srv.board.View() {
+		leader, ok := s.awaitLeaderPosition(topology.Now(), deadline)
+		mayWait := time.Now().Before(deadline) && !s.cancelled && !s.mustStopForShutdown()
+		if !ok && mayWait && s.task.Sleep(leaseRetryDelay)&reactor.Closed == 0 {
+			continue // a new leader's first health check can come before the write lease
+		}
 		if s.srv.isFormerSystemID(t.System) { // token from the cluster before a cutover: the new leader has its writes, so use the leader's position
 			t = s.srv.board.View().Token(leader)
 		}
@@ -272,6 +277,7 @@ func (s *session) importToken(text string) error {
 		case !v.History.Covers(leader, t.Position):
 			return reject("The servers may have been restored from a backup after the token was issued. Continue without the token.", "The token is ahead of the leader, which is at %v.", leader)
 		}
+		break
 	}
 	s.srv.counters.TokensImported.Add(1)
 	s.tokenState.ImportToken(v, t.Position)

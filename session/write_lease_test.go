@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -359,5 +360,19 @@ func TestCancelThroughAnotherProxy(t *testing.T) {
 	}
 	if got := <-done; got != "57014" {
 		t.Errorf("the statement ended with %q, want 57014", got)
+	}
+}
+
+func TestTokenWaitsForTheWriteLease(t *testing.T) {
+	t.Parallel()
+	p, m, _ := startProxyWithLease(t, func(s *settings) { s.session.LeaderWait = time.Minute })
+	conn := p.connect(t, "")
+	v := p.board.View()
+	ahead := v.Token(lsn.Position{Timeline: v.History.Timeline, LSN: 1 << 60})
+	m.set(1, time.Hour, true)
+	defer time.AfterFunc(300*time.Millisecond, func() { m.set(1, time.Hour, false) }).Stop()
+	// Only the leader's position, which needs the lease, shows that the token is invalid.
+	if _, err := conn.Exec(t.Context(), "set lsnproxy.token = '"+ahead.String()+"'"); sqlStateOrMessage(err) != "22023" {
+		t.Errorf("got %v, want 22023", err)
 	}
 }
