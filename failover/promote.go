@@ -87,6 +87,8 @@ func (in *Input) adviseOnBlockedPromotion() string {
 		return n.Address + lockAdvice
 	case n.isAwaitingWAL():
 		return n.Address + awaitsWALAdvice
+	case in.Sync && n.isReachable() && !n.Follower && in.syncStandbyNamesForNewLeader(n) != n.Names && n.Refused[PrepareLeader] != "" && !isConnectionFailure(n.Refused[PrepareLeader]):
+		return fmt.Sprintf("set synchronous_standby_names on %s to %s; if it is on the command line, that needs a restart", n.Address, in.syncStandbyNamesForNewLeader(n))
 	case n.isReachable() && n.Refused[PromoteNode] != "":
 		return fmt.Sprintf("read the log of %s; if its promotion has not begun, run SELECT pg_promote() there as a superuser", n.Address)
 	}

@@ -17,7 +17,21 @@ func (in *Input) syncStandbyNamesForNewLeader(n *Node) string {
 	case sync.Seen && sync.Names == "":
 		return ""
 	}
-	return deriveStandbyNames(sync, n)
+	if names := deriveStandbyNames(sync, n); !isSameStandbyList(names, n.Names) {
+		return names
+	}
+	return n.Names // the proxy may be unable to change it
+}
+
+// isSameStandbyList reports whether two values of synchronous_standby_names differ at most in their spelling.
+func isSameStandbyList(first, second string) bool {
+	a, aValid := parseSyncStandbyNames(first)
+	b, bValid := parseSyncStandbyNames(second)
+	if a.any { // the order gives no priority
+		slices.Sort(a.names)
+		slices.Sort(b.names)
+	}
+	return aValid && bValid && a.any == b.any && a.count == b.count && slices.Equal(a.names, b.names)
 }
 
 // deriveStandbyNames returns the former leader's list for n. The former leader is listed under the application_name

@@ -56,3 +56,31 @@ func TestNewLeaderDoesNotWaitForItselfWithAsyncDurability(t *testing.T) {
 		}
 	}
 }
+
+func TestNewLeaderKeepsAStandbyListThatDiffersOnlyInSpelling(t *testing.T) {
+	for _, c := range []struct {
+		leader, own string
+		keeps       bool
+	}{
+		{"ANY 1 (db2, db3)", "any 1 (DB3,db1)", true},
+		{"db2, db3", "1 (db1, db3)", true},
+		{"db2, db3", "db3, db1", false},
+		{"ANY 1 (db2, db3)", "db1, db3", false},
+		{"ANY 1 (db2, db3)", "ANY 2 (db1, db3)", false},
+		{"ANY 1 (db2, db3)", "ANY 1 (db3)", false},
+		{"ANY 1 (db2, db3)", "", false},
+	} {
+		in := newAgentInput()
+		n := &in.Nodes[1]
+		in.Sync, n.Name, n.Names, n.Follower = true, "db2", c.own, false
+		n.Refused = map[Do]string{PrepareLeader: "it was done and has no effect yet"}
+		in.setChange(Failover, Promotion, n.Address)
+		in.Decree.Change.Sync = Sync{Seen: true, Names: c.leader, Own: "db1"}
+		if s := in.publishLeader(n); s.Blocked == c.keeps {
+			t.Errorf("%+v: %+v", c, s)
+		}
+		if advice := in.adviseOnBlockedPromotion(); !c.keeps && !strings.Contains(advice, `1 ("db1", "db3")`) {
+			t.Errorf("%+v: the advice is %q", c, advice)
+		}
+	}
+}
