@@ -194,7 +194,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case s.interrupted:
 		return doNothing, ""
 	case s.server.isRestoring:
-		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
+		return needPerson, `the data directory has backup_label or recovery.signal; after a crash during an exclusive backup, see "Limits" in docs/agent.md; otherwise, when the backup is restored, start the server yourself`
 	case !s.server.hasStandbySignal:
 		return needPerson, `the follower has no standby.signal; create that file, or after a failed promotion see "Limits" in docs/agent.md`
 	case hasLeader && (s.skippedWAL || s.hasGuard && !s.mustUndoStop()):

@@ -28,6 +28,8 @@ type controlData struct {
 	minRecoveryTimeline uint32
 }
 
+const noLocation = "0/0"
+
 var backupLabelStart = regexp.MustCompile(`^START WAL LOCATION: (\S+) .*\nCHECKPOINT LOCATION: (\S+)\n`)
 
 // readControlData runs pg_controldata, and reads the backup_label of a server that has not started
@@ -61,6 +63,7 @@ func parseControlData(text, backupLabel string) (c controlData, err error) {
 	}
 	if m := backupLabelStart.FindStringSubmatch(backupLabel); m != nil {
 		c.fields["Latest checkpoint's REDO location"], c.fields["Latest checkpoint location"] = m[1], m[2]
+		c.fields["Backup start location"] = noLocation // the original's
 	}
 	number := func(name string, least uint64) uint64 {
 		n, parseErr := strconv.ParseUint(c.fields[name], 10, 32)
@@ -90,9 +93,11 @@ func parseControlData(text, backupLabel string) (c controlData, err error) {
 func (c controlData) timeline() uint32 { return max(c.checkpointTimeline, c.minRecoveryTimeline) }
 
 // awaitsEndOfBackup reports whether the server has started from a base backup, and has not replayed to its end.
-// Its data files can then hold changes that its WAL lacks.
+// Its data files can then hold changes that its WAL lacks. PostgreSQL 14 requires no such record after an exclusive
+// backup, but a follower waits for it too. After a crash during that backup, it never comes.
 func (c controlData) awaitsEndOfBackup() bool {
-	return c.fields["End-of-backup record required"] == "yes"
+	return c.fields["End-of-backup record required"] == "yes" ||
+		c.fields["Backup start location"] != noLocation && c.fields["Backup end location"] == noLocation
 }
 
 func (c controlData) hasChecksums() bool { return c.fields["Data page checksum version"] != "0" }

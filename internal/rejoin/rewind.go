@@ -65,7 +65,7 @@ func (j *job) rewind(ctx context.Context) error {
 	}
 	how := "no rewind required"
 	method := d.chooseMethod()
-	if method != changeNothing && d.control.awaitsEndOfBackup() {
+	if (method != changeNothing || !d.control.isFollower()) && d.control.awaitsEndOfBackup() {
 		return cannotRewind(errors.New("the server has not reached the end of its base backup"))
 	}
 	switch method {

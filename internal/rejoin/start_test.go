@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -92,4 +93,20 @@ func TestStartAfterARebootHasRemovedTheStatisticsDirectory(t *testing.T) {
 	must(t, s.stop("immediate"))
 	s.appendLines("postgresql.conf", "stats_temp_directory = '"+s.path("../stats")+"'")
 	must(t, s.newRejoin().Start(soon(t), ""))
+}
+
+func TestRejoinAfterACrashDuringAnExclusiveBackup(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	if mustValue(readMajorVersion(old.DataDir())) > 14 {
+		t.Skip("only PostgreSQL 14 has exclusive backups")
+	}
+	query(t, old, "SELECT pg_start_backup('nightly', true)")
+	must(t, errors.Join(old.Kill(), old.Start(soon(t))))
+	u.insert(old, "after the crash")
+	u.awaitRows(leader, old)
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(leader)
+	u.rejoin(u.newRejoin(old, leader), old, leader, "has not reached the end of its base backup")
 }
