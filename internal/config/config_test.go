@@ -344,6 +344,9 @@ func TestWarnings(t *testing.T) {
 	if len(c.Warnings()) != 1 {
 		t.Error("no warning of test.ignore_positions")
 	}
+	if c.HTTPTokenFile = "empty"; len(c.Warnings()) != 2 {
+		t.Error("no warning of an empty http_token_file")
+	}
 }
 
 func TestLogFormats(t *testing.T) {

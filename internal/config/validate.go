@@ -217,6 +217,9 @@ func (c *Config) Warnings() []string {
 	if c.HTTP != "" && !IsLoopback(c.HTTP) && c.HTTPToken != "" && !c.HTTPTLS {
 		all = append(all, "http_token: the token is sent unencrypted; set http_tls")
 	}
+	if c.HTTPTokenFile != "" && c.HTTPToken == "" {
+		all = append(all, "http_token_file: the file is empty, so there is no token")
+	}
 	all = append(all, c.proxyProtocolWarnings()...)
 	all = append(all, c.clusterWarnings()...)
 	all = append(all, placeholderWarnings(reflect.ValueOf(*c), "")...)
