@@ -359,6 +359,7 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	if b.updateTimelineHistory(v); v.History.Timeline != was {
 		b.leaderHistory.archiveInView(v, was)
 	}
+	v.Repromoted = len(v.Reigns) > 0 && v.Reigns[len(v.Reigns)-1].Node == v.Leader
 }
 
 // advanceEpoch increments v.Epoch when the leader or its timeline changes, when several nodes begin to claim

@@ -153,6 +153,23 @@ func TestLeaderFailsAndAFollowerIsPromoted(t *testing.T) {
 	c.expectView("leader 1: usable usable usable")
 }
 
+// Transactions finish while there is no leader, as in a switchover. With an earlier timeline they would count as lost.
+func TestLateCommitHasTheLastTimelineOfItsLeader(t *testing.T) {
+	c := newFakeCluster(t, 2, lagLimits{})
+	c.sampleFollower(1, 1, 100)
+	ends := []lsn.LSN{}
+	for i, node := range []int{0, 0, 0, 1, 1, 0} {
+		timeline, at := uint32(i+1), lsn.LSN(500*(i+1))
+		c.sampleLeader(node, timeline, at, ends...)
+		c.sampleLeader(node, timeline, at+10, ends...)
+		c.failNode(node)
+		if got := c.board.View().TimelineOf(node); got != timeline {
+			t.Errorf("node %d has led timeline %d, got %d", node, timeline, got)
+		}
+		ends = append(ends, at+10)
+	}
+}
+
 func TestFollowerReportsNewerTimeline(t *testing.T) {
 	c := newFakeCluster(t, 2, lagLimits{})
 	c.sampleLeader(0, 1, 500)

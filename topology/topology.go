@@ -207,6 +207,8 @@ type View struct {
 	Nodes  []Node
 	Over   Snapshot // the leader's transaction snapshot at its last sample
 	Reigns []Reign  // LSN histories of former leaders, oldest first
+	// Repromoted is set if the leader, or else the last one, is also the node of the last entry in Reigns.
+	Repromoted bool
 	// Copies holds the start times of servers that were found at the leader's address while the leader of
 	// timeline number CopiesOf was running.
 	Copies   []int64
@@ -287,10 +289,10 @@ func (v *View) Kept(p lsn.Position) lsn.Position {
 
 // TimelineOf returns the timeline on which a node accepts writes, or most recently accepted them.
 // While there is no leader, the last leader is not yet in the list of former leaders (View.Reigns),
-// so an older entry there for the same node must not be used.
+// so an older entry there for the same node must not be used, even if it is the last.
 func (v *View) TimelineOf(node int) uint32 {
 	last := len(v.Reigns) - 1
-	if v.isLeader(node) || v.Leader == NoLeader && (last < 0 || v.Reigns[last].Node != node) {
+	if v.isLeader(node) || v.Leader == NoLeader && (last < 0 || v.Reigns[last].Node != node || v.Repromoted) {
 		return v.History.Timeline
 	}
 	for i := last; i >= 0; i-- {

@@ -140,6 +140,8 @@ func TestTimelineOf(t *testing.T) {
 	led("the first leads again", 1, 2)
 	v.Nodes[0].Run, v.Nodes[1].Run = 5, 5
 	led("both are names of one server", 1, 3)
+	v = topology.View{Leader: topology.NoLeader, History: lsn.History{Timeline: 2}, Reigns: []topology.Reign{{Node: 0, Timeline: 1}}, Repromoted: true}
+	led("nobody leads after the first was promoted again", 0, 2)
 }
 
 // TestKept checks that Kept covers all WAL up to a position that survives on the current history.
