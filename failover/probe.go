@@ -302,6 +302,9 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 		case err != nil:
 			return checks, err
 		default:
+			if hasStatisticsCollector(conn) {
+				p.refreshArchiverStatus(ctx)
+			}
 			p.updateTimelineHistory(ctx)
 			p.r.wakeMainLoop()
 		}
@@ -383,8 +386,8 @@ var (
 )
 
 // runHealthCheck runs one health check and records the result.
-func (p *probe) runHealthCheck(probing context.Context, conn *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(probing, p.r.o.Timeout)
+func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
 	n := Node{Address: p.address, Seen: topology.Now(), Initialized: p.initialized, Checkpoint: p.checkpoint}
 	var senderPort int
@@ -407,7 +410,7 @@ func (p *probe) runHealthCheck(probing context.Context, conn *pgx.Conn) error {
 	if err := errors.Join(json.Unmarshal([]byte(senders), &n.Senders), json.Unmarshal([]byte(slots), &n.LogicalSlots)); err != nil {
 		return err
 	}
-	if err := p.addArchiverStatus(ctx, probing, conn, &n); err != nil {
+	if err := p.addArchiverStatus(ctx, conn, &n); err != nil {
 		return err
 	}
 	if p.r.o.Sync {
