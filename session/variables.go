@@ -264,6 +264,8 @@ func (s *session) importToken(text string) error {
 		case v.System != 0 && t.System != v.System:
 			return reject("A token is valid only for the database system that issued it. Continue without the token.",
 				"The token belongs to database system %d, but this is database system %d.", t.System, v.System)
+		case !ok && s.cancelled:
+			return errCancelled
 		case !ok:
 			return &wire.Error{
 				Code: sqlstate.CannotConnectNow, Message: "cannot validate the token because no leader is available",

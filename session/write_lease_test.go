@@ -376,3 +376,27 @@ func TestTokenWaitsForTheWriteLease(t *testing.T) {
 		t.Errorf("got %v, want 22023", err)
 	}
 }
+
+func TestCancelEndsTheWaitForAToken(t *testing.T) {
+	t.Parallel()
+	p, m, _ := startProxyWithLease(t, func(s *settings) { s.session.LeaderWait = time.Minute })
+	conn := p.connect(t, "").PgConn()
+	v := p.board.View()
+	ahead := v.Token(lsn.Position{Timeline: v.History.Timeline, LSN: 1 << 60})
+	m.set(1, time.Hour, true)
+	done := make(chan error, 1)
+	go func() { done <- conn.Exec(t.Context(), "set lsnproxy.token = '"+ahead.String()+"'").Close() }()
+	for { // a request that arrives before the statement has no effect
+		if _, err := dialTCP(t, p.addr).Write(wire.AppendCancelRequest(nil, conn.PID(), conn.SecretKey())); err != nil {
+			t.Fatal(err)
+		}
+		select {
+		case err := <-done:
+			if sqlStateOrMessage(err) != "57014" {
+				t.Errorf("got %v, want 57014", err)
+			}
+			return
+		case <-time.After(200 * time.Millisecond):
+		}
+	}
+}
