@@ -26,9 +26,9 @@ type controlData struct {
 
 	minRecovery         lsn.LSN // on a follower, no data file holds a later change
 	minRecoveryTimeline uint32
-}
 
-const noLocation = "0/0"
+	backupStart, backupEnd lsn.LSN // 0 unless the server recovers from a base backup
+}
 
 var backupLabelStart = regexp.MustCompile(`^START WAL LOCATION: (\S+) .*\nCHECKPOINT LOCATION: (\S+)\n`)
 
@@ -63,7 +63,7 @@ func parseControlData(text, backupLabel string) (c controlData, err error) {
 	}
 	if m := backupLabelStart.FindStringSubmatch(backupLabel); m != nil {
 		c.fields["Latest checkpoint's REDO location"], c.fields["Latest checkpoint location"] = m[1], m[2]
-		c.fields["Backup start location"] = noLocation // the original's
+		c.fields["Backup start location"] = "0/0" // the original's
 	}
 	number := func(name string, least uint64) uint64 {
 		n, parseErr := strconv.ParseUint(c.fields[name], 10, 32)
@@ -86,6 +86,7 @@ func parseControlData(text, backupLabel string) (c controlData, err error) {
 	c.nextOID = uint32(number("Latest checkpoint's NextOID", 0))
 	c.minRecovery = location("Minimum recovery ending location")
 	c.minRecoveryTimeline = uint32(number("Min recovery ending loc's timeline", 0))
+	c.backupStart, c.backupEnd = location("Backup start location"), location("Backup end location")
 	return c, err
 }
 
@@ -96,8 +97,7 @@ func (c controlData) timeline() uint32 { return max(c.checkpointTimeline, c.minR
 // Its data files can then hold changes that its WAL lacks. PostgreSQL 14 requires no such record after an exclusive
 // backup, but a follower waits for it too. After a crash during that backup, it never comes.
 func (c controlData) awaitsEndOfBackup() bool {
-	return c.fields["End-of-backup record required"] == "yes" ||
-		c.fields["Backup start location"] != noLocation && c.fields["Backup end location"] == noLocation
+	return c.fields["End-of-backup record required"] == "yes" || c.backupStart != 0 && c.backupEnd == 0
 }
 
 func (c controlData) hasChecksums() bool { return c.fields["Data page checksum version"] != "0" }
