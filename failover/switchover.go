@@ -208,5 +208,8 @@ func (in *Input) describeReplayProgress(target *Node) string {
 	if target == nil {
 		return "no suitable follower is streaming"
 	}
+	if in.Mark == 0 {
+		return "the end of the former leader's WAL is unknown; see the proxy's log for the step that has failed"
+	}
 	return fmt.Sprintf("%s has replayed %v of %v", target.Address, target.Replayed, in.Mark)
 }
