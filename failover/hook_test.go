@@ -57,13 +57,11 @@ func TestChildrenOfAKilledHook(t *testing.T) {
 func TestSummarizerIsWokenAfterAPromoteHookHasEnded(t *testing.T) {
 	t.Parallel()
 	admin := startCluster(t, fastOptions(), twoFollowers)
+	admin.skipBefore("17", "summarize_wal")
 	target := admin.nodes[1]
 	conn, err := pgx.Connect(soon(t), target.URL("postgres"))
 	must(t, err)
 	defer conn.Close(t.Context())
-	if conn.PgConn().ParameterStatus("server_version") < "17" {
-		t.Skip("summarize_wal came with PostgreSQL 17")
-	}
 	must(t, target.Set(soon(t), "summarize_wal", "on"))
 	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor", "GRANT EXECUTE ON FUNCTION pg_reload_conf TO failover")
 	must(t, admin.cluster.WaitStreaming(soon(t)))

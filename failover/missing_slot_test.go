@@ -15,6 +15,7 @@ func TestFollowerThatTheArchiveFeedsIsRejoinedIfItLacksItsSlot(t *testing.T) {
 		{"the slot is missing", func(_, _ *Node) {}, true, true},
 		{"the slot exists", func(leader, _ *Node) { leader.usableSlots = []string{"db2"} }, false, false},
 		{"it uses no slot", func(_, n *Node) { n.Slot = "" }, false, false},
+		{"it is on an earlier timeline", func(_, n *Node) { n.Timeline-- }, true, true},
 		{"it has another upstream", func(_, n *Node) { n.Upstream = "n3:5432" }, false, false},
 		{"it is far behind", func(leader, _ *Node) { leader.Received = 1 << 30 }, false, true},
 		{"it has just restarted", func(_, n *Node) { n.Began = secondsAfterStart(95) }, false, true},
