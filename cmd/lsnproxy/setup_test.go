@@ -204,3 +204,30 @@ func TestCheckNamesSlotsThatALeaderChangeWouldLose(t *testing.T) {
 		t.Errorf("a proxy that changes no leader warns:\n%s", out)
 	}
 }
+
+func TestCheckNamesSubscriptionsThatAFailoverCanLose(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	conn, err := pgx.Connect(pgtest.Soon(t), c.Leader().URL("postgres"))
+	pgtest.Must(t, err)
+	defer conn.Close(t.Context())
+	proxytest.Exec(t, conn, `CREATE SUBSCRIPTION "Orders" CONNECTION 'dbname=none' PUBLICATION p WITH (connect = false)`)
+	proxytest.Exec(t, conn, "CREATE ROLE watcher LOGIN REPLICATION IN ROLE pg_monitor")
+	pgtest.Must(t, c.WaitStreaming(pgtest.Soon(t)))
+	check := func(durability string) string {
+		out := runToExit(t, true, "check", "--node", c.Nodes()[0].Addr(), "--node", c.Nodes()[1].Addr(), "--set", "monitor.timeout=20s",
+			"--set", "monitor.user=watcher", "--set", "failover.user=postgres", "--set", "failover.mode=promote",
+			"--set", "failover.durability="+durability, "--set", "cluster.data="+t.TempDir())
+		wantText(t, out, "health checks")
+		return out
+	}
+	const fix = `ALTER SUBSCRIPTION "Orders" SET (synchronous_commit = on);`
+	wantText(t, check("sync"), fix)
+	if out := check("async"); strings.Contains(out, "subscription") {
+		t.Errorf("a warning without sync:\n%s", out)
+	}
+	proxytest.Exec(t, conn, fix)
+	if out := check("sync"); strings.Contains(out, "subscription") {
+		t.Errorf("a warning after the fix:\n%s", out)
+	}
+}

@@ -146,6 +146,7 @@ func (s *serverCheck) run() {
 	s.checkReplication()
 	s.checkFailover()
 	s.readLogicalSlots(line)
+	s.checkSubscriptions(line)
 }
 
 // recordServerUnusable records that the proxy cannot use the server. It reports the given problem, unless
