@@ -68,8 +68,8 @@ func (h *localServer) findConfigGiven(ctx context.Context, env []string) error {
 			return nil
 		case err == nil:
 			lastErr = fmt.Errorf("%s is the configuration of %s, not of %s", c.file, data, h.Data)
-		case !h.Unattended && (h.isOtherDataDir(c.dir) || h.isOtherDataDir(filepath.Dir(c.file))):
-			lastErr = err
+		case !h.Unattended && (h.isOtherDataDir(c.dir) || h.isOtherDataDir(filepath.Dir(c.file))) && !h.mayBeSet("data_directory"):
+			lastErr = err // whatever its error, the file cannot lead here
 		default:
 			return err
 		}
