@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -249,21 +250,22 @@ func (h *localServer) clearEmptiedDir() error {
 // checkNewServer runs the checks that should not wait until a long copy has ended. It reports whether the copy
 // will have the configuration file that the leader uses.
 func (j *job) checkNewServer(ctx context.Context, name string) (copiesConfig bool, err error) {
-	var follower, nameTaken, slotTaken bool
+	var follower, hasDefaultConfig, nameTaken, slotTaken bool
 	for _, check := range []func(context.Context, *localServer) error{j.leader.checkPrivileges, j.leader.checkIsOtherServer, j.leader.checkIsNotSuperseded} {
 		if err := check(ctx, j.localServer); err != nil {
 			return false, err
 		}
 	}
 	var config string
-	var inData, options, lock []byte
+	var options, lock []byte
 	err = j.leader.conn.QueryRow(ctx, `SELECT pg_is_in_recovery(), current_setting('server_version_num')::int / 10000,
- pg_read_binary_file('postgresql.conf', 0, (pg_stat_file('postgresql.conf', true)).size, true), COALESCE((SELECT setting FROM pg_settings WHERE name = 'config_file'), ''),
+ (pg_stat_file('postgresql.conf', true)).size IS NOT NULL, COALESCE((SELECT setting FROM pg_settings WHERE name = 'config_file'), ''),
  pg_read_binary_file('postmaster.opts', 0, (pg_stat_file('postmaster.opts', true)).size, true), pg_read_binary_file('postmaster.pid'),
  lower($1) = lower(current_setting('cluster_name')) OR EXISTS (SELECT FROM pg_stat_replication WHERE lower(application_name) = lower($1)),
  $2 = current_setting('primary_slot_name') OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND active)`,
-		name, j.Slot).Scan(&follower, &j.major, &inData, &config, &options, &lock, &nameTaken, &slotTaken)
-	copiesConfig = inData != nil && !hasOtherConfig(string(inData), config, string(options), string(lock))
+		name, j.Slot).Scan(&follower, &j.major, &hasDefaultConfig, &config, &options, &lock, &nameTaken, &slotTaken)
+	external := findExternalConfig(config, string(options), string(lock))
+	copiesConfig = hasDefaultConfig && (external == "" || j.isLinkedDefaultConfig(ctx, external, lock))
 	switch {
 	case err != nil:
 		return false, err
@@ -279,16 +281,22 @@ func (j *job) checkNewServer(ctx context.Context, name string) (copiesConfig boo
 	return copiesConfig, errors.Join(j.checkProgram(ctx, "postgres", j.major), j.checkProgram(ctx, "pg_basebackup", j.major))
 }
 
-// hasOtherConfig reports whether a running server is known to use another file than the postgresql.conf in its data directory.
-// It takes that file's text, the setting config_file, which few roles may read, and the texts of postmaster.opts and postmaster.pid.
-func hasOtherConfig(inData, setting, options, lock string) bool {
-	for line := range strings.Lines(inData) {
-		// With data_directory, the paths below can differ by a link. A file that initdb has left does not set it.
-		if m := settingLine.FindStringSubmatch(line); m != nil && strings.EqualFold(m[1], "data_directory") {
-			return false
-		}
-	}
+// findExternalConfig returns a running server's configuration file, if its path is known and is not that of the postgresql.conf
+// in the data directory. It takes the setting config_file, which few roles may read, and the texts of postmaster.opts and postmaster.pid.
+func findExternalConfig(setting, options, lock string) string {
 	dir, file, _ := parsePostmasterOpts(options)
-	file = cmp.Or(setting, file, filepath.Join(dir, defaultConfigName))
-	return filepath.IsAbs(file) && filepath.Clean(file) != filepath.Join(parseLockedDataDir(lock), defaultConfigName)
+	file = filepath.Clean(cmp.Or(setting, file, filepath.Join(dir, defaultConfigName)))
+	if !filepath.IsAbs(file) || file == filepath.Join(parseLockedDataDir(lock), defaultConfigName) {
+		return ""
+	}
+	return file
+}
+
+// isLinkedDefaultConfig reports whether a path on the leader's host is proved to lead to the postgresql.conf in its data
+// directory. Equal texts would not prove that: a copy of the directory can have another pg_hba.conf.
+func (j *job) isLinkedDefaultConfig(ctx context.Context, file string, lock []byte) bool {
+	var beside []byte
+	return filepath.Base(file) == defaultConfigName &&
+		j.leader.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, 0, $2, true)", filepath.Join(filepath.Dir(file), "postmaster.pid"), len(lock)).Scan(&beside) == nil &&
+		bytes.Equal(beside, lock)
 }

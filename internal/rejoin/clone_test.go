@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -106,7 +107,7 @@ func TestCloneDuringManySubtransactionsSucceeds(t *testing.T) {
 	s.checkFollows()
 }
 
-func TestHasOtherConfig(t *testing.T) {
+func TestFindExternalConfig(t *testing.T) {
 	for _, c := range []struct {
 		setting, options string
 		want             bool
@@ -119,12 +120,9 @@ func TestHasOtherConfig(t *testing.T) {
 		{"/etc/db/postgresql.conf", "postgres", true},
 		{"/data/postgresql.conf", "postgres", false},
 	} {
-		if got := hasOtherConfig("#data_directory = 'ConfigDir'\n", c.setting, c.options, "1\n/data\n2\n"); got != c.want {
-			t.Errorf("%+v: got %t", c, got)
+		if got := findExternalConfig(c.setting, c.options, "1\n/data\n2\n"); (got != "") != c.want {
+			t.Errorf("%+v: got %q", c, got)
 		}
-	}
-	if hasOtherConfig("port = 1\n Data_Directory='/data'\n", "/link/postgresql.conf", `postgres "-D" "/link"`, "1\n/data\n2\n") {
-		t.Error("a data directory behind a link has its own file")
 	}
 }
 
@@ -152,4 +150,37 @@ func TestCloneDoesNotTakeAFileThatTheLeaderDoesNotUse(t *testing.T) {
 	if !h.includesDefaultConfig() {
 		t.Error("an included file would be renamed")
 	}
+}
+
+// After a move by data_directory, -D names the former directory, whose files the leader goes on using.
+func TestCloneTellsALinkToTheDataDirectoryFromACopy(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 0, nil)
+	leader := u.cluster.Nodes()[0]
+	data := leader.DataDir()
+	original := mustValue(os.ReadFile(data + "/postgresql.conf"))
+	conf := fmt.Appendf(nil, "%s\ndata_directory = '%s'\n", original, data)
+	must(t, leader.WriteFile("postgresql.conf", conf))
+	must(t, os.Symlink(data, data+"-link"))
+	must(t, os.Mkdir(data+"-copy", 0o755))
+	must(t, os.WriteFile(data+"-copy/postgresql.conf", conf, 0o644))
+	must(t, os.WriteFile(data+"-copy/postmaster.pid", []byte("1\n"+data+"\n"), 0o644))
+	r := u.newRejoin(leader, leader)
+	r.Data = data + "-new"
+	must(t, os.Mkdir(r.Data, 0o700))
+	must(t, (&localServer{data: data}).chown(r.Data))
+	clone := func(dir string) error {
+		must(t, leader.WriteFile("postmaster.opts", []byte(`postgres "-D" "`+data+dir+`"`)))
+		return r.Clone(soon(t), CloneOptions{Name: "new", NoStart: true})
+	}
+	refuses := func(what string, err error) {
+		if err == nil || !strings.Contains(err.Error(), "has no configuration file") {
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+	refuses("a link that the role may not follow", clone("-link"))
+	query(t, leader, "GRANT pg_read_server_files TO rewind")
+	refuses("a copy", clone("-copy"))
+	must(t, leader.WriteFile("postgresql.conf", original)) // the clone is on the same host, in another directory
+	must(t, clone("-link"))
 }
