@@ -166,3 +166,19 @@ func TestFollowerThatAwaitsWALIsRejoined(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowerIsNotCalledDivergedWhileItMovesToTheNewTimeline(t *testing.T) {
+	for _, moving := range []bool{true, false} {
+		in := newAgentInput()
+		n := &in.Nodes[1]
+		in.Nodes[0].Switched, n.Timeline, n.Replayed, n.Sender = 100, 1, 200, in.Decree.Leader
+		if moving {
+			n.Calm = n.Seen
+		}
+		var r Runner
+		r.notifyHooks(Step{}, in)
+		if hook, agent := r.notified["rejoin "+n.Address], in.explainAgentRejoin(n) != ""; hook == moving || agent == moving {
+			t.Errorf("moving = %v: the hook runs = %v, the agent rejoins = %v", moving, hook, agent)
+		}
+	}
+}

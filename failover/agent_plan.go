@@ -72,9 +72,7 @@ const slowRestoreTimeouts = 30
 // explainAgentRejoin returns why the agent must rejoin the running server at n, or "" if the server
 // follows the leader or can be repointed.
 func (in *Input) explainAgentRejoin(n *Node) string {
-	// A check reads the timeline before the replay LSN, so they may not belong together while that moves.
-	settled := !n.Follower || n.Seen > n.Calm || n.Streaming && n.Sender != in.Decree.Leader
-	if settled && in.needsRejoin(n) || n.isReachable() && n.Timeline > in.Decree.Timeline && in.Now.Since(n.Calm) > in.Timeout && in.hasLeaderAnsweredSince(n.Calm) {
+	if in.certainlyNeedsRejoin(n) || n.isReachable() && n.Timeline > in.Decree.Timeline && in.Now.Since(n.Calm) > in.Timeout && in.hasLeaderAnsweredSince(n.Calm) {
 		return fmt.Sprintf("the server has WAL of timeline %d that the leader lacks", n.Timeline)
 	}
 	if n.insideRecord && n.isReachable() { // its WAL receiver may count as streaming

@@ -55,7 +55,7 @@ func (r *Runner) startFallbackHook(p *probe, in *Input, s Step, sqlErr error) {
 		r.requests.Known = false
 	}
 	p.recordHookStart(event)
-	r.hooks.running.Go(func() { // Runner.Close waits for it
+	r.hooks.running.Go(func() { // Runner.Stop waits for it
 		if s.Do == PromoteNode {
 			ctx, cancel := context.WithCancel(r.ctx)
 			// The promotion may outlast the hook.

@@ -59,7 +59,7 @@ type fenceHookRun struct {
 	result chan error // has capacity 1
 }
 
-// startFenceHook starts the hook for the former leader. Runner.Close kills it and waits for it.
+// startFenceHook starts the hook for the former leader. Runner.Stop kills it and waits for it.
 func (r *Runner) startFenceHook(in *Input, s Step) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	result := make(chan error, 1)

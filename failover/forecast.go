@@ -372,7 +372,7 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, uncheckedProblem, adviseOnUncheckedServer(n)})
 		case led:
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), in.adviseOnRejoin(n, leader.Address)})
-		case in.needsRejoin(n):
+		case in.certainlyNeedsRejoin(n):
 			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), in.adviseOnRejoin(n, leader.Address)})
 		case n.Failed != "" && n.stuckOnLock:
 			all = append(all, Concern{

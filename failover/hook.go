@@ -39,7 +39,9 @@ type hookRunner struct {
 	commands Hooks
 	timeout  time.Duration
 	log      *slog.Logger
-	running  sync.WaitGroup
+
+	running       sync.WaitGroup // the hooks that the plan waits for
+	notifications sync.WaitGroup // the others
 }
 
 func (h *hookRunner) command(hook string) []string {
@@ -62,15 +64,13 @@ func (h *hookRunner) runAsync(e Event) {
 	if len(h.command(e.Hook)) == 0 {
 		return
 	}
-	// The hook timeout bounds this goroutine, and hookRunner.wait waits for it.
-	h.running.Go(func() {
+	// The hook timeout bounds this goroutine, and Runner.Close waits for it.
+	h.notifications.Go(func() {
 		if err := h.run(context.Background(), e); err != nil {
 			h.log.Warn("hook failed", "hook", e.Hook, "node", e.Node, "error", err)
 		}
 	})
 }
-
-func (h *hookRunner) wait() { h.running.Wait() }
 
 func (h *hookRunner) run(ctx context.Context, e Event) error {
 	ctx, cancel := context.WithTimeout(ctx, h.timeout)
@@ -126,7 +126,7 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if in.Mode == Promote && in.Decree.Leader != "" && in.needsRejoin(n) {
+		if in.Mode == Promote && in.Decree.Leader != "" && in.certainlyNeedsRejoin(n) {
 			once("rejoin "+n.Address, Event{
 				Hook: "rejoin", Node: n.Address, Leader: in.Decree.Leader, Timeline: in.Decree.Timeline,
 				Epoch: in.Decree.Epoch, Why: fmt.Sprintf("it is on timeline %d", n.Timeline),
@@ -151,4 +151,11 @@ func (in *Input) needsRejoin(n *Node) bool {
 	}
 	leader := in.nodeAt(in.Decree.Leader)
 	return n.Timeline < in.Decree.Timeline && leader != nil && leader.Switched != 0 && n.Replayed > leader.Switched
+}
+
+// certainlyNeedsRejoin is needsRejoin for callers that act on a yes. A health check reads the timeline before the
+// replay LSN, so the two may not belong together while a follower moves to the leader's timeline.
+func (in *Input) certainlyNeedsRejoin(n *Node) bool {
+	settled := !n.Follower || n.Seen > n.Calm || n.Streaming && n.Sender != in.Decree.Leader
+	return settled && in.needsRejoin(n)
 }

@@ -227,16 +227,22 @@ func (r *Runner) Start() {
 	r.goroutines.Go(func() { r.closeConnsToRejectingNodes(ctx) })
 }
 
-// Close stops the Runner and waits for its goroutines and hooks. A leader change may be left
-// unfinished; the next coordinator continues it.
+// Close calls Stop, and also waits for the suspect and rejoin hooks.
 func (r *Runner) Close() {
+	r.Stop()
+	r.hooks.notifications.Wait()
+}
+
+// Stop stops the Runner, and waits for its goroutines and for the hooks that the plan waits for. The proxy should
+// then leave the election at once, so that the next coordinator can begin a leader change or continue an unfinished one.
+func (r *Runner) Stop() {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()
 	if r.cancel != nil { // Start was called
 		r.cancel()
 	}
 	r.goroutines.Wait()
-	r.hooks.wait()
+	r.hooks.running.Wait()
 }
 
 // Status returns the latest status. The caller must not modify it.

@@ -29,6 +29,7 @@ type controlCluster struct {
 	servers *pgcluster.Cluster
 	join    string
 	p1, p2  *Proxy
+	more    string // further lines of each configuration
 }
 
 func (k *controlCluster) startProxy(t *testing.T, id, bind string) *Proxy {
@@ -40,11 +41,15 @@ leader_wait: 5s
 pool: {size: 2}
 console: {users: [postgres]}
 cluster: {id: %s, bind: %q, join: [%q], data: %q, voters: [p1], heartbeat: 50ms, election: 500ms, lease: 4s}
-`, k.servers.Nodes()[0].Addr(), k.servers.Nodes()[1].Addr(), id, bind, k.join, t.TempDir()))})
+`, k.servers.Nodes()[0].Addr(), k.servers.Nodes()[1].Addr(), id, bind, k.join, t.TempDir())+k.more)})
 	c.Console.Watchers = []string{"alice"}
 	p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
-	t.Cleanup(func() { p.Close(0) })
+	t.Cleanup(func() {
+		if p.stage.Load() != stageStopping {
+			p.Close(0)
+		}
+	})
 	proxytest.WaitReady(t, p.http.Addr().String(), 200, "leader")
 	return p
 }

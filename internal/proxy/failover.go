@@ -82,7 +82,7 @@ func (p *Proxy) stopFailover() {
 		m.Close()
 	}
 	if p.failover != nil {
-		p.failover.Close()
+		p.failover.Stop()
 	}
 }
 

@@ -283,6 +283,9 @@ func (p *Proxy) Close(grace time.Duration) {
 	if p.http != nil {
 		p.http.Close()
 	}
+	if p.failover != nil {
+		p.failover.Close() // last, because a hook that still runs must not keep this proxy the coordinator
+	}
 }
 
 // checkReady returns the text for /readyz, or an error that says why the proxy cannot serve

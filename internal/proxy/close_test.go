@@ -1,0 +1,39 @@
+package proxy
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/ports"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// A stopping coordinator runs no failover, so the other proxies must be able to elect another one.
+func TestProxyLeavesTheClusterBeforeItWaitsForANotificationHook(t *testing.T) {
+	t.Parallel()
+	running := filepath.Join(t.TempDir(), "running")
+	k := &controlCluster{
+		servers: pgtest.Start(t, pgcluster.Options{Followers: 1}), join: ports.NextAddress(),
+		more: fmt.Sprintf(`failover: {mode: promote, hooks: {timeout: 10m, rejoin: [sh, -c, 'touch "$0"; while [ -e "$0" ]; do sleep 0.05; done', %q]}}`, running),
+	}
+	k.p1, k.p2 = k.startProxy(t, "p1", k.join), k.startProxy(t, "p2", ports.NextAddress())
+	defer os.Remove(running)
+	hearsCoordinator := func() bool { return k.p2.controls.node.HasRecentlyHeardFrom("p1") }
+	pgtest.Eventually(t, "p2 hears the coordinator", hearsCoordinator)
+	pgtest.Eventually(t, "a switchover succeeds", func() bool { return k.p1.switchover(false)(t.Context(), k.servers.Nodes()[1].Addr()) == nil })
+	pgtest.Eventually(t, "the hook runs", func() bool { _, err := os.Stat(running); return err == nil })
+
+	closed := make(chan struct{})
+	go func() { k.p1.Close(0); close(closed) }()
+	pgtest.Eventually(t, "the coordinator has left", func() bool { return !hearsCoordinator() })
+	select {
+	case <-closed:
+		t.Error("the proxy has not waited for its hook")
+	default:
+	}
+	pgtest.Must(t, os.Remove(running))
+	<-closed
+}
