@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"path/filepath"
 	"testing"
 	"time"
 )
@@ -12,5 +13,17 @@ func TestFailedRestoreOnAFullDiskProvesNothing(t *testing.T) {
 		if _, err := h.sampleArchive(soon(t), historyFileName(2), time.Minute); (err != nil) != isFull {
 			t.Errorf("in %s: %v", data, err)
 		}
+	}
+}
+
+func TestSampleOfTheArchiveLeavesNoFile(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 0, map[string]string{"restore_command": "touch ran; cat ../archive/%f >%p.tmp && mv %p.tmp %p"})
+	n := u.cluster.Nodes()[0]
+	h := mustValue(u.newRejoin(n, n).locateServer(soon(t)))
+	_, err := h.sampleArchive(soon(t), historyFileName(2), time.Minute)
+	must(t, err)
+	if left := mustValue(filepath.Glob(h.path(OwnFilePrefix + "*"))); len(left) > 0 || !exists(h.path("ran")) {
+		t.Errorf("the command has not run, or has left %v", left)
 	}
 }
