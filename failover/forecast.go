@@ -58,6 +58,9 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 		n.Recovered = 0 // the wait for a silent leader does not change the outcome
 	}
 	if in.Mode == Observe {
+		if rival := in.findPromotedRival(); rival != nil && !in.isManagedByPatroni() {
+			return Forecast{Leader: rival.Address, Why: servers.RivalWarning, Remedy: servers.RivalAdvice}
+		}
 		in.Sync, in.RequireAll, in.MaxLost = false, false, ^uint64(0)
 		in.Nodes = slices.DeleteFunc(in.Nodes, func(n Node) bool { return in.isRival(&n) })
 	}
@@ -406,6 +409,9 @@ func (in *Input) findWarnings() (all []Concern) {
 				n.Address, "streams from " + n.Sender + ", but no node sends it WAL",
 				"if that server is a copy, stop the follower before it can be promoted, and rebuild it with lsnproxy clone --replace",
 			})
+		}
+		if why := n.Refused[RepointNode]; why != "" && !isConnectionFailure(why) && in.isNowFollower(n) && !n.Dead && n.Upstream != leader.Address {
+			all = append(all, Concern{n.Address, "could not be repointed: " + why, "correct that, or point its primary_conninfo to " + leader.Address})
 		}
 		if n.fixedTimeline && !n.HasTarget && in.isNowFollower(n) && !n.Dead {
 			all = append(all, Concern{n.Address, "cannot follow a new leader, because its recovery_target_timeline is not latest", "remove that setting, and restart the server"})

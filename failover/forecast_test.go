@@ -258,3 +258,26 @@ func TestLeaderThatIsShuttingDownIsNotToBeStarted(t *testing.T) {
 		}
 	}
 }
+
+func TestWarningOfAFailedRepoint(t *testing.T) {
+	for upstream, want := range map[string]bool{"n3:5432": true, "n1:5432": false} { // an operator may have repointed it since
+		in := newAgentInput()
+		in.Nodes[1].Upstream, in.Nodes[1].Refused = upstream, map[Do]string{RepointNode: "hook repoint also failed"}
+		if got := in.findWarnings(); slices.ContainsFunc(got, func(c Concern) bool { return strings.Contains(c.Why, "hook repoint") }) != want {
+			t.Errorf("upstream %s: %+v", upstream, got)
+		}
+	}
+}
+
+func TestForecastOfModeObserveNamesAServerThatWouldTakeOver(t *testing.T) {
+	in := newAgentInput()
+	in.Mode = Observe
+	rival := &in.Nodes[2]
+	if f := in.forecastFailover(0); f.Leader == rival.Address {
+		t.Fatalf("before the promotion: %+v", f)
+	}
+	rival.Follower, rival.Streaming, rival.Timeline = false, false, 3
+	if f := in.forecastFailover(0); f.Leader != rival.Address || !strings.Contains(f.Why, "would be lost") {
+		t.Errorf("after the promotion: %+v", f)
+	}
+}

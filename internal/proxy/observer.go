@@ -18,12 +18,12 @@ import (
 func failoverStateInObserveMode(v *topology.View, patroni bool) *admin.FailoverState {
 	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
 	next := mostAdvancedFollower(v)
+	isNewer := func(n topology.Node) bool {
+		return n.State != topology.Foreign && v.History.Timeline != 0 && v.TimelineNumber(n.Position.Timeline) > v.TimelineNumber(v.History.Timeline)
+	}
 	if v.Leader == topology.NoLeader {
 		f.Phase, f.Blocked, f.Why = string(failover.Unled), true, "there is no leader, and this proxy does not promote because failover.mode is observe"
 		f.Remedy = "start the leader"
-		isNewer := func(n topology.Node) bool {
-			return n.State != topology.Foreign && v.History.Timeline != 0 && v.TimelineNumber(n.Position.Timeline) > v.TimelineNumber(v.History.Timeline)
-		}
 		isUnusedPrimary := func(n topology.Node) bool { return n.State == topology.Superseded && v.History.Timeline == 0 }
 		if i := slices.IndexFunc(v.Nodes, isNewer); i >= 0 {
 			f.Remedy = v.Nodes[i].Address + servers.NewerTimelineAdvice
@@ -45,6 +45,9 @@ func failoverStateInObserveMode(v *topology.View, patroni bool) *admin.FailoverS
 	f.Forecast = &admin.Forecast{Leader: next, Why: "failover.mode is observe, so an operator or an external tool must promote it"}
 	if next == "" {
 		f.Forecast = &admin.Forecast{Blocked: true, Why: "no follower has the leader's WAL", Remedy: "start a follower, or make a server follow " + leader}
+	}
+	if i := slices.IndexFunc(v.Nodes, func(n topology.Node) bool { return n.State == topology.Superseded && isNewer(n) }); i >= 0 && !patroni {
+		f.Forecast = &admin.Forecast{Leader: v.Nodes[i].Address, Why: servers.RivalWarning, Remedy: servers.RivalAdvice}
 	}
 	for i := range v.Nodes {
 		n := &v.Nodes[i]

@@ -33,6 +33,15 @@ func TestObservedFailoverState(t *testing.T) {
 	if f := failoverStateInObserveMode(v, true); len(f.Concerns) != 2 || strings.Contains(f.Concerns[0].Remedy+f.Concerns[1].Remedy, "lsnproxy rejoin") {
 		t.Errorf("with Patroni: %+v", f.Concerns)
 	}
+	for timeline, takesOver := range map[uint32]bool{1: false, 3: true} {
+		v = b.Update(func(v *topology.View) {
+			v.History.Timeline, v.Nodes[1].State, v.Nodes[1].Position.Timeline = 2, topology.Superseded, timeline
+		})
+		if f := failoverStateInObserveMode(v, false); (f.Forecast.Leader == "n2:1") != takesOver {
+			t.Errorf("beside a primary on timeline %d: %+v", timeline, f.Forecast)
+		}
+	}
+	b.Update(func(v *topology.View) { v.Nodes[1].Position.Timeline = 0 })
 	v = b.Update(func(v *topology.View) { v.Leader, v.Nodes[1].State = topology.NoLeader, topology.Usable })
 	if f := failoverStateInObserveMode(v, false); !f.Blocked || !strings.Contains(f.Remedy, "promote n2:1") || f.Forecast != nil {
 		t.Errorf("%+v, %+v", f, f.Forecast)

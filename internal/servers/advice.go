@@ -10,6 +10,12 @@ var sqlstateInText = regexp.MustCompile(`\(SQLSTATE (\w{5})\)`)
 // NewerTimelineAdvice follows the address of a server that is ahead of the last leader's timeline, while there is no leader.
 const NewerTimelineAdvice = " has a newer timeline, so promote no server of an older one: make every node reachable, and if that does not help, stop the servers of the wrong timeline; a single proxy can then need a restart"
 
+// The forecast of mode observe for a server that someone has promoted beside the leader.
+const (
+	RivalWarning = "it has been promoted already, so clients would move to it, and the commits that it lacks would be lost"
+	RivalAdvice  = "stop it, unless it is to be the leader"
+)
+
 // AdviceForHealthCheckError returns what to do about a failed health check if its error text shows that
 // the server is running. It returns "" if the server did not respond, or is starting or stopping.
 func AdviceForHealthCheckError(errorText string) string {
