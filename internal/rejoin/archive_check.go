@@ -86,7 +86,6 @@ func (h *localServer) sampleArchive(ctx context.Context, name string, limit time
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	temporary := fmt.Sprintf("%sarchived-%08x", OwnFilePrefix, rand.Uint32())
-	defer h.removeFilesNamedAfter(temporary)
 	contents, err := h.readFromArchive(ctx, name, h.path(temporary))
 	if len(contents) == 0 && ctx.Err() != nil {
 		return nil, fmt.Errorf("restore_command did not finish within %v for %s", limit, name)
@@ -98,15 +97,4 @@ func (h *localServer) sampleArchive(ctx context.Context, name string, limit time
 		return nil, fmt.Errorf("restore_command cannot be tested while only %d MB are free in %s", free>>20, h.data)
 	}
 	return contents, nil
-}
-
-// removeFilesNamedAfter removes what a restore_command has left beside its %p, such as %p.tmp. Each sample has a new
-// name, so those files would pile up. A failure only leaves them.
-func (h *localServer) removeFilesNamedAfter(name string) {
-	entries, _ := os.ReadDir(h.data)
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), name) {
-			_ = os.Remove(h.path(e.Name()))
-		}
-	}
 }

@@ -107,11 +107,23 @@ func (h *localServer) archiveFile(ctx context.Context, path string) error {
 // readFromArchive returns the file that restore_command finds under a name, by way of a temporary path.
 // The result is empty if it finds none; some commands succeed for a missing file.
 func (h *localServer) readFromArchive(ctx context.Context, name, temporary string) ([]byte, error) {
-	defer func() { _ = os.Remove(temporary) }() // it usually does not exist
+	defer removeFilesWithPrefix(temporary)
 	if err := h.runArchiveCommand(ctx, "restore_command", temporary, name); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(temporary)
+}
+
+// removeFilesWithPrefix removes the %p of a restore_command, and what that has left beside it, such as %p.tmp.
+// A failure only leaves them.
+func removeFilesWithPrefix(path string) {
+	dir, prefix := filepath.Split(path)
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), prefix) {
+			_ = os.Remove(filepath.Join(dir, e.Name()))
+		}
+	}
 }
 
 // readCommand returns the command in the named setting. The server runs no archive_command if archive_library is set.
