@@ -134,28 +134,3 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 		}
 	}
 }
-
-// needsRejoin reports whether a node must be rewound before it can follow: it is a leader on an
-// older timeline, follows another timeline of the leader's number, or has replayed past the start
-// of the current timeline. WAL that was only received does not count, because it may be a harmless
-// partial record. A rival does not count either, because no leader change has given up its data.
-func (in *Input) needsRejoin(n *Node) bool {
-	if !n.isReachable() || !in.inCluster(n) || n.Address == in.Decree.Leader || n.Dead {
-		return false
-	}
-	if !n.Follower {
-		return n.Timeline < in.Decree.Timeline
-	}
-	if in.hasConflictingHistory(n) {
-		return true
-	}
-	leader := in.nodeAt(in.Decree.Leader)
-	return n.Timeline < in.Decree.Timeline && leader != nil && leader.Switched != 0 && n.Replayed > leader.Switched
-}
-
-// certainlyNeedsRejoin is needsRejoin for callers that act on a yes. A health check reads the timeline before the
-// replay LSN, so the two may not belong together while a follower moves to the leader's timeline.
-func (in *Input) certainlyNeedsRejoin(n *Node) bool {
-	settled := !n.Follower || n.Seen > n.Calm || n.Streaming && n.Sender != in.Decree.Leader
-	return settled && in.needsRejoin(n)
-}

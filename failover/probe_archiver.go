@@ -55,8 +55,12 @@ func (p *probe) addArchiverStatus(ctx context.Context, conn *pgx.Conn, n *Node) 
 
 // refreshArchiverStatus starts a query on a connection of its own, at most once in each failover timeout.
 func (p *probe) refreshArchiverStatus(ctx context.Context) {
-	a, n := &p.archiver, p.snapshot()
-	if !n.isArchivingLeader() || time.Now().Before(a.due) || a.busy.Swap(true) {
+	a := &p.archiver
+	if time.Now().Before(a.due) {
+		return
+	}
+	n := p.snapshot()
+	if !n.isArchivingLeader() || a.busy.Swap(true) {
 		return
 	}
 	a.due = time.Now().Add(p.r.o.Timeout)
