@@ -199,6 +199,9 @@ func (w *Watcher) publishViewFromLoop(l *reactor.Loop, change func(b *viewBuilde
 	after := w.board.Update(func(v *topology.View) { change(w.mu.builder, v) })
 	ready := w.mu.waits.removeSatisfied(after)
 	onReady(ready)
+	if after.LeaderSuspended && !before.LeaderSuspended {
+		w.replanSamples()
+	}
 	stalled := w.mu.waits.isForcedWALFlushDue(after, w.currentOptions())
 	w.mu.Unlock()
 

@@ -23,6 +23,8 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	if b.initialTimeline.System == v.System {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
 	}
+	earlier := b.suspension
+	b.suspension = suspension{}
 	if b.continueContest(v) {
 		return
 	}
@@ -35,7 +37,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		if leader == nil || !r.up || !r.leader || r.system != v.System || r.position.Timeline <= leader.position.Timeline {
 			continue
 		}
-		if !b.isLeaderKept(v, leader, r) {
+		if !b.isLeaderKept(v, leader, r) && !b.suspendLeader(v, leader, r, earlier) {
 			lastCommit := lsn.Position{Timeline: leader.position.Timeline, LSN: leader.commits}
 			r.hadEveryCommit = r.leadsForPeer || leader.up && leader.begun > r.primarySince && b.describePrimary(v, r).History.Contains(lastCommit)
 			leader, r.highestTimeline = nil, max(r.highestTimeline, r.position.Timeline)

@@ -19,6 +19,13 @@ func newHealthyFakeCluster(t *testing.T) *fakeCluster {
 	return c
 }
 
+// sampleLeaderUntilDecided applies the samples of an idle node 0 that begin and end a suspension.
+func (c *fakeCluster) sampleLeaderUntilDecided() {
+	for range 3 {
+		c.sampleLeader(0, 1, 500)
+	}
+}
+
 func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c := newHealthyFakeCluster(t)
 	c.sampleLeader(2, 2, 9000, 300)
@@ -44,7 +51,7 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 
 	c = newHealthyFakeCluster(t)
 	c.sampleLeader(2, 2, 9000, 500)
-	c.sampleLeader(0, 1, 500)
+	c.sampleLeaderUntilDecided()
 	c.expectView("leader 2: superseded usable usable")
 	if !c.board.View().Nodes[2].HadEveryCommit {
 		t.Error("other proxies would not follow")
@@ -69,8 +76,10 @@ func TestRivalReplacesAnUnsampledLeaderIfItHasTheAcknowledgedCommits(t *testing.
 		c := newHealthyFakeCluster(t)
 		c.builder.acknowledged = func() []lsn.Position { return []lsn.Position{{Timeline: 1, LSN: acknowledged}} }
 		c.sampleLeader(2, 2, 9000, 600) // the leader has written since its last sample
-		c.now += topology.Instant(restartGrace)
-		c.sampleLeader(2, 2, 9000, 600)
+		for range 2 {                   // the wait for a sample, and the suspension
+			c.now += topology.Instant(restartGrace)
+			c.sampleLeader(2, 2, 9000, 600)
+		}
 		c.expectView(want)
 		if c.board.View().Nodes[2].HadEveryCommit {
 			t.Error("other proxies would follow, although this one does not know their commits")
@@ -140,7 +149,7 @@ func TestLeaderIsKeptBesideACopyWhileItsFollowerIsDown(t *testing.T) {
 		c.sampleLeader(0, 1, 500)
 		c.failNode(1)
 		c.sampleLeader(2, 2, 9000, 8000)
-		c.sampleLeader(0, 1, 500)
+		c.sampleLeaderUntilDecided()
 		if got := c.board.View().Leader; got != leader {
 			t.Errorf("streamed %v: the leader is %d, want %d", streamed, got, leader)
 		}
@@ -187,6 +196,7 @@ func TestFollowerThatReadsTheArchiveDoesNotFollowARival(t *testing.T) {
 		c.sampleLeader(2, 2, 9000, 300)
 		for _, want := range []int{0, leader} { // the first sample may show a refused connection
 			c.applySample(1, sample{position: lsn.Position{Timeline: 2, LSN: 9000}, received: received, hasWALSource: true})
+			c.sampleLeaderUntilDecided()
 			if got := c.board.View().Leader; got != want {
 				t.Errorf("received %v: leader %d, want %d", received, got, want)
 			}
@@ -215,7 +225,7 @@ func TestFollowedLeaderWaitsWhileAFollowerStreamsFromAnUnseenServer(t *testing.T
 		want          int
 	}{
 		"it stays unreachable":    {want: topology.NoLeader},
-		"it has every commit":     {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 500); c.sampleLeader(0, 1, 500) }, want: 1},
+		"it has every commit":     {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 500); c.sampleLeaderUntilDecided() }, want: 1},
 		"it lacks commits":        {after: func(c *fakeCluster) { c.sampleLeader(1, 2, 9200, 300); c.sampleLeader(0, 1, 500) }, want: topology.NoLeader},
 		"its follower is stopped": {after: func(c *fakeCluster) { c.failNode(2) }, want: 0},
 		"it answers, and both are stopped": {after: func(c *fakeCluster) {
@@ -308,7 +318,7 @@ func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 	for want, explain := range map[string]func(c *fakeCluster){
 		"no leader: superseded down down":  func(c *fakeCluster) { c.failNode(2) },
 		"leader 0: usable down superseded": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 300) },
-		"leader 2: superseded down usable": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 500); c.sampleLeader(0, 1, 500) },
+		"leader 2: superseded down usable": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 500); c.sampleLeaderUntilDecided() },
 		"leader 0: usable usable unknown": func(c *fakeCluster) {
 			for range 3 {
 				c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, hasWALSource: true})

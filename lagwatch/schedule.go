@@ -142,6 +142,15 @@ func (w *Watcher) scheduleEarlierSamples(v *topology.View, wait *Wait) {
 	}
 }
 
+// replanSamples makes each node that waits for its next sample plan it again. The caller holds w.mu.
+func (w *Watcher) replanSamples() {
+	for _, n := range *w.nodes.Load() {
+		if n.nextSampleAt != 0 {
+			n.waker.Wake()
+		}
+	}
+}
+
 // hasWaiters reports whether any caller is waiting for a health check of the node.
 func (n *nodeMonitor) hasWaiters() bool {
 	n.w.mu.Lock()

@@ -69,6 +69,7 @@ type nodeRecord struct {
 	primaryTimeline  uint32           // the latest timeline on which it has accepted writes
 	primarySince     topology.Instant // when a sample first showed it as a primary on its timeline
 	earlier          lsn.Position     // its position in the sample before the latest
+	earlierBegun     topology.Instant // when that sample began
 	streamedEarlier  bool             // it was streaming in that sample
 	receivedAt       topology.Instant // when a sample last found a higher receive LSN
 	receiverSince    topology.Instant // since when each sample has had its timeline from a WAL receiver
@@ -134,6 +135,7 @@ type viewBuilder struct {
 	acknowledged        func() []lsn.Position // see Options.Acknowledged
 	contest             contest
 	solitude            solitude
+	suspension          suspension
 	// unseenLeader is the result of explainUnseenLeader.
 	unseenLeader string
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
@@ -201,7 +203,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	if !r.up || !r.timelineFromReceiver || s.position.Timeline != r.position.Timeline {
 		r.receiverSince = s.begun
 	}
-	r.earlier, r.streamedEarlier = r.position, r.up && r.isStreaming()
+	r.earlier, r.earlierBegun, r.streamedEarlier = r.position, r.begun, r.up && r.isStreaming()
 	if s.received > r.received {
 		r.receivedAt = s.begun
 	}
@@ -408,10 +410,11 @@ func (b *viewBuilder) chooseSystemID(v *topology.View) {
 // that it is up.
 func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	b.updateHighestTimeline(v)
+	v.LeaderSuspended = b.suspension != suspension{}
 	if b.ruling != nil {
 		return b.findAgreedLeader(v)
 	}
-	if b.contest != noContest || b.unseenLeader != "" || b.unexplainedTimeline != 0 {
+	if b.contest != noContest || b.unseenLeader != "" || b.unexplainedTimeline != 0 || v.LeaderSuspended {
 		return topology.NoLeader
 	}
 	claims, leader := 0, topology.NoLeader
@@ -559,6 +562,8 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but another server has timeline %d: make every node reachable; if that does not help, stop the servers of the wrong timeline", r.position.Timeline, b.unexplainedTimeline)
 	case r.leader && r.position.Timeline > b.highestTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but lacks commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
+	case r.leader && v.LeaderSuspended:
+		return topology.Unknown, "its last commits are being compared with a primary on a newer timeline"
 	case r.leader && b.disputed:
 		return topology.Superseded, fmt.Sprintf("more than one node runs as a primary on timeline %d", r.position.Timeline)
 	case v.History.Timeline == 0:

@@ -66,7 +66,8 @@ func (s *session) mayContinueOnLeader() bool {
 	if m := s.srv.options().Mandate; m != nil {
 		return m.MayFinish(s.epoch, time.Now())
 	}
-	return s.epoch == s.srv.board.View().Epoch
+	v := s.srv.board.View()
+	return s.epoch == v.Epoch && !v.LeaderSuspended
 }
 
 // leasePollInterval is how often the proxy checks whether the write lease has expired.

@@ -201,6 +201,10 @@ type View struct {
 	Reuses, HighestReused uint32
 	ReusedAt              Instant
 	Leader                int // ID of the node that accepts writes, or NoLeader
+	// LeaderSuspended is set for a moment before a running leader is replaced without a leader record. No response of that
+	// server may be accepted meanwhile, so that its last health check covers every acknowledged commit. Unlike a new Epoch,
+	// it closes no idle transaction, whose end would count as a commit.
+	LeaderSuspended bool
 	// Epoch is the epoch of the proxies' agreed leader record. Without such a record, it is
 	// incremented at each change of leader.
 	Epoch  uint64
