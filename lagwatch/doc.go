@@ -54,6 +54,7 @@
 //
 //   - view_builder.go: the choice of the leader, and the state of each node
 //   - rival.go: keeping a healthy leader although another server has a newer timeline
+//   - suspension.go: checking a running leader once more before it is replaced
 //   - contest.go: writing to neither of two primaries that a starting proxy finds
 //   - regression.go: a leader that has restarted with less WAL
 //   - reuse.go: two timelines with one number
