@@ -33,5 +33,8 @@ func TestServerName(t *testing.T) {
 		if (err != nil) != (c.want != "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("name %q: got %v, want %q", c.name, err, c.want)
 		}
+		if err != nil && !strings.Contains(servers.AdviceForHealthCheckError(err.Error()), "TLS fails") {
+			t.Errorf("no advice for %v", err)
+		}
 	}
 }
