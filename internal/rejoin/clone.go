@@ -67,6 +67,9 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 	}
 	r.Slot = cmp.Or(r.Slot, notInSlot.ReplaceAllString(strings.ToLower(o.Name), "_"))
 	if err := os.MkdirAll(r.Data, 0o700); err != nil {
+		if target, notLink := os.Readlink(r.Data); notLink == nil {
+			return fmt.Errorf("%s is a symbolic link to %s, which must be an existing directory: %w", r.Data, target, err)
+		}
 		return err
 	}
 	return r.withLock(func() error {

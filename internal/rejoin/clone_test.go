@@ -33,6 +33,15 @@ func TestCloneRefusesADirectoryInsideAnotherServers(t *testing.T) {
 	}
 }
 
+func TestCloneNamesADanglingLink(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "data")
+	must(t, os.Symlink("missing", link))
+	err := (&Rejoin{Data: link}).Clone(t.Context(), CloneOptions{Name: "db4"})
+	if err == nil || !strings.Contains(err.Error(), "is a symbolic link to missing") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestFailureReasonNamesAWrongSetting(t *testing.T) {
 	const output = `LOG:  unrecognized configuration parameter "shared_bufers" in file "x" line 3
 FATAL:  configuration file "x" contains errors
