@@ -61,7 +61,7 @@ func startUnnoticedPromotion(t *testing.T) *unnoticedPromotion {
 	eventually(t, "a health check of the promoted server", func() bool {
 		return queryInt(t, follower, "select count(*) from pg_stat_activity where application_name = 'lsnproxy-watch' and query_start > '"+promoted+"'") == 1
 	})
-	seen := topology.Now()
+	seen := topology.Now() + topology.Instant(2*options.Interval) // that query may have been the end of an earlier check
 	eventually(t, "a later health check of the leader", func() bool { return p.board.View().Nodes[0].Sampled > seen })
 	options.Interval = time.Hour
 	p.watch.SetOptions(options)
@@ -79,12 +79,11 @@ func mustHeal(t *testing.T, l *pgcluster.Link) {
 // reveal lets the proxy learn of the promotion, and reports whether it keeps the leader.
 func (p *unnoticedPromotion) reveal(t *testing.T) (kept bool) {
 	t.Helper()
-	healed := topology.Now()
 	mustHeal(t, p.held)
 	eventually(t, "a decision", func() bool {
 		v := p.board.View()
 		kept = v.Leader == 0
-		return v.Leader == 1 || kept && v.Nodes[0].Sampled > healed && v.Nodes[1].State == topology.Superseded
+		return v.Leader != topology.NoLeader && v.Nodes[1].Role == topology.RoleLeader
 	})
 	return kept
 }
