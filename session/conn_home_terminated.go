@@ -101,7 +101,7 @@ func (s *Server) wasClientTerminated(ctx context.Context, home homeBackend, addr
 }
 
 // awaitHealthChecksSince waits until the leader and every usable follower have been sampled after the
-// given instant, or until ctx ends.
+// given instant and the leader is not suspended, or until ctx ends.
 func (s *Server) awaitHealthChecksSince(ctx context.Context, since topology.Instant) {
 	sampled := make(chan struct{})
 	defer s.watcher.Await(lagwatch.Need{Leader: true, Followers: true, Node: noNode, Next: true}, func(v *topology.View) bool {
@@ -110,7 +110,7 @@ func (s *Server) awaitHealthChecksSince(ctx context.Context, since topology.Inst
 				return false
 			}
 		}
-		return true
+		return !v.LeaderSuspended
 	}, func() { close(sampled) }).Cancel()
 	select {
 	case <-sampled:
