@@ -46,18 +46,15 @@ func startUnnoticedPromotion(t *testing.T) *unnoticedPromotion {
 
 	// The health check that finds the promotion needs a new connection for the timeline history.
 	var err error
-	if p.held, err = pgcluster.NewLink(c.Nodes()[1].Addr()); err != nil {
-		t.Fatal(err)
-	}
+	p.held, err = pgcluster.NewLink(c.Nodes()[1].Addr())
+	pgtest.Must(t, err)
 	t.Cleanup(p.held.Close)
 	p.held.Blackhole()
 	p.links[1].Lead(p.held.Addr())
 	p.links[1].Blackhole() // no health check may see half of the promotion
-	if err := c.Nodes()[1].Promote(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	pgtest.Must(t, c.Nodes()[1].Promote(t.Context()))
 	promoted := queryString(t, follower, "select clock_timestamp()::text")
-	mustHeal(t, p.links[1])
+	pgtest.Must(t, p.links[1].Heal())
 	eventually(t, "a health check of the promoted server", func() bool {
 		return queryInt(t, follower, "select count(*) from pg_stat_activity where application_name = 'lsnproxy-watch' and query_start > '"+promoted+"'") == 1
 	})
@@ -69,17 +66,10 @@ func startUnnoticedPromotion(t *testing.T) *unnoticedPromotion {
 	return p
 }
 
-func mustHeal(t *testing.T, l *pgcluster.Link) {
-	t.Helper()
-	if err := l.Heal(); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // reveal lets the proxy learn of the promotion, and reports whether it keeps the leader.
 func (p *unnoticedPromotion) reveal(t *testing.T) (kept bool) {
 	t.Helper()
-	mustHeal(t, p.held)
+	pgtest.Must(t, p.held.Heal())
 	eventually(t, "a decision", func() bool {
 		v := p.board.View()
 		kept = v.Leader == 0
@@ -112,12 +102,12 @@ func TestSuspendedLeaderGetsNoCommit(t *testing.T) {
 		t.Skip("the background writer has written WAL, so the leader may be kept without a suspension")
 	}
 	p.links[0].Blackhole() // holds back the health check that would end the suspension
-	mustHeal(t, p.held)
+	pgtest.Must(t, p.held.Heal())
 	eventually(t, "the suspension", func() bool { return p.board.View().Leader != 0 })
 	if _, err := p.client.Exec(t.Context(), "commit"); err == nil {
 		t.Error("the commit was acknowledged")
 	}
-	mustHeal(t, p.links[0])
+	pgtest.Must(t, p.links[0].Heal())
 	eventually(t, "the end of the transaction", func() bool {
 		return queryInt(t, p.leader, "select count(*) from pg_locks where relation = 'late'::regclass") == 0
 	})
