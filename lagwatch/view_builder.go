@@ -561,7 +561,7 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 	case r.leader && r.position.Timeline < b.unexplainedTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but another server has timeline %d: make every node reachable; if that does not help, stop the servers of the wrong timeline", r.position.Timeline, b.unexplainedTimeline)
 	case r.leader && r.position.Timeline > b.highestTimeline:
-		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but lacks commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
+		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but may lack commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
 	case r.leader && v.LeaderSuspended:
 		return topology.Unknown, "its last commits are being compared with a primary on a newer timeline"
 	case r.leader && b.disputed:
