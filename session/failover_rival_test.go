@@ -12,7 +12,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-const queryWALEnd = "select pg_current_wal_insert_lsn()::text"
+const (
+	queryWALEnd    = "select pg_current_wal_insert_lsn()::text"
+	countLateLocks = "select count(*) from pg_locks where relation = 'late'::regclass"
+)
 
 // unnoticedPromotion is a proxy whose follower has been promoted with all the leader's WAL. The proxy learns of that
 // only when the link is healed, and then judges the leader by a health check from before.
@@ -90,7 +93,11 @@ func TestCommitAfterTheLeadersHealthCheckKeepsIt(t *testing.T) {
 func TestIdleTransactionDoesNotKeepTheLeader(t *testing.T) {
 	t.Parallel()
 	p := startUnnoticedPromotion(t)
-	if p.reveal(t) && queryString(t, p.leader, queryWALEnd) == p.walEnd { // the background writer's WAL can count as a commit
+	if !p.reveal(t) {
+		return
+	}
+	// Only the background writer's WAL may keep the leader, not the end of the transaction.
+	if queryInt(t, p.leader, countLateLocks) == 0 || queryString(t, p.leader, queryWALEnd) == p.walEnd {
 		t.Error("the proxy has not moved to a server that has every commit")
 	}
 }
@@ -108,9 +115,7 @@ func TestSuspendedLeaderGetsNoCommit(t *testing.T) {
 		t.Error("the commit was acknowledged")
 	}
 	pgtest.Must(t, p.links[0].Heal())
-	eventually(t, "the end of the transaction", func() bool {
-		return queryInt(t, p.leader, "select count(*) from pg_locks where relation = 'late'::regclass") == 0
-	})
+	eventually(t, "the end of the transaction", func() bool { return queryInt(t, p.leader, countLateLocks) == 0 })
 	if n := queryInt(t, p.leader, "select count(*) from late"); n != 0 {
 		t.Error("the commit was sent to the leader")
 	}
