@@ -6,7 +6,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -108,11 +107,10 @@ func (o *cycleOutcome) failedWithoutEffect() bool { return o.failed && !o.stmtCo
 
 // commitTracking is the state for finding the LSN of the batch's commit.
 type commitTracking struct {
-	mayCommit          bool             // the batch may commit, so its commit LSN must be determined once the session is idle
-	writeSentAt        topology.Instant // the time just before the write was sent to the server
-	verifyCommits      bool             // a commit could be cancelled without a warning (write_sync_commit.go)
-	lsnQueued          bool             // a function call that fetches the server's LSN is queued after the batch
-	snapshotPrefetched bool             // the last queued message calls pg_current_snapshot; the response to the client does not wait for its result
+	mayCommit          bool // the batch may commit, so its commit LSN must be determined once the session is idle
+	verifyCommits      bool // a commit could be cancelled without a warning (write_sync_commit.go)
+	lsnQueued          bool // a function call that fetches the server's LSN is queued after the batch
+	snapshotPrefetched bool // the last queued message calls pg_current_snapshot; the response to the client does not wait for its result
 }
 
 // batchInfo is what is known about a batch before it is sent. It is kept across retries.

@@ -2,7 +2,6 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -31,9 +30,6 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	s.markConnRanUserCode()
 	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.optimistic && s.onLeader && c.hasBind
 	c.mayCommit = s.needsCommitLSN(&c.class)
-	if c.mayCommit {
-		c.writeSentAt = topology.Now()
-	}
 	if s.onLeader && s.srv.options().SyncCommits {
 		s.recordCommitRisks()
 	}

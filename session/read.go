@@ -155,7 +155,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 		return true, s.checkForLostWrites() // the leader may have changed during the wait
 	}
 	acquired, err = s.verifyReplayLSN(r)
-	if !acquired && !r.waitOnFollower { // after a WAIT FOR LSN, the node may still catch up
+	if !acquired {
 		s.avoidNodeUnlessLast(t, r.node)
 	}
 	return acquired, err

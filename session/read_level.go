@@ -38,7 +38,6 @@ import (
 type sharedConsistency struct {
 	acked            memory.AckedCommits
 	leaderSnapshot   leaderSnapshotCache
-	commitDelay      commitDelayState
 	defaultIsolation isolationCache
 
 	streamStalledLSN  atomic.Uint64 // the LSN that the WAL stream had reached when a read last timed out waiting for the stream
@@ -187,11 +186,6 @@ func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Po
 // acknowledged to clients. If the result unknownUntil is not 0, the position may miss commits that
 // were acknowledged up to that instant, because their LSNs are not known.
 func (s *session) acknowledgedCommitPosition() (at lsn.Position, unknownUntil topology.Instant) {
-	// The proxy delays commit acknowledgements to spare readers a wait for a follower. A read that
-	// follows its session's own write must wait anyway, so do not count it as such a reader.
-	if !s.tokenState.IsResolved() && !s.tokenState.HasPendingWrite() {
-		s.srv.commitDelay.recordRead()
-	}
 	at, unknownUntil = s.srv.acked.Latest()
 	if s.srv.isTakeOverInProgress() {
 		unknownUntil = topology.Now() // during a take-over, the other proxy process also acknowledges commits

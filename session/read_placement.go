@@ -124,9 +124,6 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			s.srv.watcher.Want(req.Need)
 			return s.chooseFallbackNode(p.Spent, placement.WhyFollowersTooFarBehind, tried)
 		case d.Wait:
-			if node := s.pickWaitForLSNNode(v, req); node != noNode && (!mayMove || s.poolLoad(node).Free > 0) {
-				return routeDecision{node: node, why: placement.WhyWaited, level: p.Level, view: v, waitOnFollower: true}, nil
-			}
 			waited, awaitedPos = true, req.Need
 			if !s.awaitFollower(v, req, deadline()) && s.cancelled {
 				return routeDecision{}, errCancelled
@@ -290,9 +287,6 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	}
 	if s.isReplayConfirmed() {
 		return true, nil
-	}
-	if r.waitOnFollower {
-		return s.runWaitForLSN(r), nil
 	}
 	s.srv.counters.ReplayChecks.Add(1)
 	at, err := s.queryReplayLSN()

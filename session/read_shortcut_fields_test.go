@@ -41,7 +41,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 		},
 		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
-			&s.lastCommit, &s.sequenceClaim, &s.ddlCatalogLoad, &s.reportedParams, &s.parseContext, &s.searchPath, &s.idleSessionMillis, &s.noCursorBuffering, &s.noHandOver,
+			&s.sequenceClaim, &s.ddlCatalogLoad, &s.reportedParams, &s.parseContext, &s.searchPath, &s.idleSessionMillis, &s.noCursorBuffering, &s.noHandOver,
 		},
 	}
 }

@@ -48,10 +48,11 @@ type Options struct {
 	// Overtake is how long a statement waits for a commit that the session saw on a follower to
 	// become visible on the leader. Zero means 1 s.
 	Overtake time.Duration
-	// Escort is how long the proxy may delay a commit's acknowledgement until a follower has
-	// replayed the commit. The delay applies only while other sessions read at consistency level
-	// service. Zero means 10 ms.
-	Escort       time.Duration
+	// Escort has no effect.
+	//
+	// Deprecated: a commit's acknowledgement does not wait for a follower.
+	Escort time.Duration
+
 	Clients      int  // maximum number of clients; 0: no limit
 	Replications int  // maximum number of replication connections
 	Statements   int  // maximum number of prepared statements per server connection
@@ -163,7 +164,6 @@ type loopState struct {
 	stmtNames         nameCache       // interned statement names
 	connSpecs         connSpecCache
 	speculationBudget speculationBudget
-	waitTracker       waitTracker // tracks concurrent waits of reads for a follower
 
 	freeSimulatedReads []*simulatedRead // free list of the simulated reads of dry-run mode (read_dry_run.go)
 	roundRobinNode     int              // in dry-run mode, the follower that the simulated round-robin balancer chose last

@@ -137,7 +137,7 @@ func (s *Server) forEachSession(f func(*session)) {
 // clearWALPositions discards what the session knows about the WAL of the previous cluster.
 func (s *session) clearWALPositions() {
 	s.tokenState, s.followerRead = memory.New(), memory.NewFollowerRead()
-	s.lastCommit, s.lastRoute = commitRecord{}, routeDecision{}
+	s.lastRoute = routeDecision{}
 }
 
 // finishCutoverLocked makes all later reads see the data that the new leader has now. It does

@@ -85,13 +85,12 @@ type ioBuffers struct {
 
 // routeDecision records where a statement ran and why.
 type routeDecision struct {
-	node           int
-	onLeader       bool
-	why            placement.Why
-	reason         route.Reason
-	level          placement.Level
-	soleProxy      bool // at consistency level auto, the leader was not queried because this is the only proxy
-	waitOnFollower bool // the follower itself must wait for requiredPos before it runs the read
+	node      int
+	onLeader  bool
+	why       placement.Why
+	reason    route.Reason
+	level     placement.Level
+	soleProxy bool // at consistency level auto, the leader was not queried because this is the only proxy
 
 	// The remaining fields are set for reads, and shown by SHOW lsnproxy.route.
 	requiredPos lsn.Position

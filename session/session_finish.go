@@ -179,8 +179,6 @@ func (s *session) updateToken() error {
 	}
 	written := lsn.Position{Timeline: v.TimelineOf(node), LSN: lsn.Normalize(at, v.Segment)}
 	s.tokenState.RecordCommit(v, written)
-	s.lastCommit = commitRecord{position: written, sentAt: c.writeSentAt}
-	s.delayCommitAck(written)
 	s.srv.acked.RecordCommit(written)
 	s.scheduleCommitAckDelayForPeers()
 	return nil

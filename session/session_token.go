@@ -24,7 +24,6 @@ type consistencyState struct {
 	txnScope         txnPolicyScope        // policy overrides of the current transaction
 
 	tokenState         memory.Memory       // the token, which covers the session's writes and reads
-	lastCommit         commitRecord        // the session's last commit
 	followerRead       memory.FollowerRead // the last read on a follower since the session last used the leader
 	readConflicted     bool                // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
 	tracksReads        bool                // later reads must see at least what the current read sees
