@@ -26,7 +26,7 @@ var importRules = map[string]allowedImports{
 	".":                    {},
 	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/agent internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy internal/rejoin", "cobra systemd"},
 	"admin":                {"", "prometheus"},
-	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/querystats internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
+	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/readplan internal/txn internal/querystats internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/agentproto internal/pgops internal/rejoin internal/servers", "pgx"},
 	"internal/agent":       {"internal/agentproto internal/pgops internal/pgproc internal/rejoin internal/servers lsn", "pgx"},
 	"internal/agentproto":  {"lsn", ""},
@@ -39,6 +39,8 @@ var importRules = map[string]allowedImports{
 	"internal/servers":     {"lsn reactor internal/auth", "pgx"},
 	"internal/login":       {"internal/clienterr internal/auth internal/placement pool lagwatch backend topology reactor wire", ""},
 	"internal/clienterr":   {"internal/auth pool backend wire", ""},
+	"internal/readplan":    {"internal/memory internal/placement route lagwatch topology lsn", ""},
+	"internal/txn":         {"internal/placement route wire", ""},
 	"internal/memory":      {"topology lsn", ""},
 	"route":                {"route/internal/lex internal/placement topology", ""}, // the last two only for deprecated aliases
 	"internal/placement":   {"topology lsn", ""},

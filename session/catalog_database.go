@@ -81,7 +81,7 @@ func (s *session) awaitCatalog() {
 	if s.srv.WritesPaused() && s.serverConn == nil {
 		s.awaitCatalogLoad(time.Now().Add(pausedCatalogTimeout), func() bool { return d.Catalog() != nil })
 	}
-	s.awaitClusterState(leaderSampleNeed, func(v *topology.View) bool {
+	s.waiter().until(leaderSampleNeed, func(v *topology.View) bool {
 		return d.Catalog() != nil || v.Leader != topology.NoLeader
 	}, time.Now().Add(s.srv.options().LeaderWait))
 }

@@ -93,7 +93,7 @@ func (s *session) connectToLeaderWithRetry(connect func(node int) error) error {
 // index. It fails at the deadline or if the client cancels.
 func (s *session) awaitLeaderUntil(deadline time.Time) (int, error) {
 	hasLeader := func(v *topology.View) bool { return v.Leader != topology.NoLeader }
-	for s.awaitClusterState(leaderSampleNeed, hasLeader, deadline) {
+	for s.waiter().until(leaderSampleNeed, hasLeader, deadline) {
 		leader := s.srv.board.View().Leader
 		if _, ok := s.srv.leaderEpochIfWritable(leader); ok {
 			return leader, nil

@@ -69,7 +69,7 @@ func (s *session) initConnSpec(login backend.Login) {
 	s.connSpec = &connSpec{login: login, fingerprint: loginFingerprint(login.User, login.Params)}
 	s.shouldStopWaiting = func() bool { return s.cancelled || s.srv.graceExpired.Load() || s.waitsForFormerLeader() }
 	s.queuedForLeader = noNode
-	s.followerSeed = randomSeed()
+	s.affinity.Seed = randomSeed()
 }
 
 // internConnSpec replaces the session's connection parameters (s.connSpec) with an equal copy that

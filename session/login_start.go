@@ -119,7 +119,7 @@ func (s *session) connectToAnyNodeWithRetry(connect func(node int) error) error 
 	deadline := time.Now().Add(s.srv.options().LeaderWait)
 	for {
 		hasUsableNode := func(v *topology.View) bool { return login.PickLeaderOrFollower(v) != noNode }
-		if !s.awaitClusterState(leaderSampleNeed, hasUsableNode, deadline) {
+		if !s.waiter().until(leaderSampleNeed, hasUsableNode, deadline) {
 			return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is available"})
 		}
 		err := connect(login.PickLeaderOrFollower(s.srv.board.View()))

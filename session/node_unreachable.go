@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -49,7 +50,7 @@ func (s *session) canRetryReadElsewhere(v *topology.View) bool {
 	}
 	onShortcut := s.shortcut.stage == stageSent || s.shortcut.stage == stageSpeculating
 	retryable := onShortcut || s.task != nil && s.cycle.retryable && s.cycle.responseHeld
-	return retryable && (v.Leader != topology.NoLeader && !s.readOnly || hasFollowerForStaleRead(v, 0))
+	return retryable && (v.Leader != topology.NoLeader && !s.readOnly || readplan.HasAnyFollower(v, 0))
 }
 
 // isUnresponsiveServerError reports whether err is the loss of a connection that the proxy closed

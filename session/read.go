@@ -7,6 +7,8 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -30,7 +32,8 @@ type readAttempts struct {
 	// leaderRetries counts the retries after the leader has denied the session's settings.
 	leaderRetries int
 
-	visibilityWait time.Duration // time spent in vain waiting for commits to become visible on the leader
+	visibilityWait time.Duration    // time spent in vain waiting for commits to become visible on the leader
+	discarded      readplan.Attempt // a speculative attempt that could not be confirmed
 }
 
 func (t *readAttempts) markNodeFailed(node int) { t.failedNodes |= 1 << uint(node) }
@@ -63,11 +66,10 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 		if t.followerRefused && s.optimistic {
 			return errNeedsTransaction
 		}
-		r, err := s.chooseNodeForBatch(b, &t)
+		r, err := s.chooseNodeForAttempt(b, &t)
 		if err != nil {
 			return err
 		}
-		s.tracksReads = s.needsMonotonicReads(r)
 		if acquired, err := s.acquireConnForRead(b, &r, &t); err != nil {
 			return err
 		} else if !acquired {
@@ -81,30 +83,6 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 		}
 		return err
 	}
-}
-
-// chooseNodeForBatch chooses a node for a batch, taking into account the tables that it reads. A batch that
-// begins a transaction is assumed to read any table.
-func (s *session) chooseNodeForBatch(b *batch, t *readAttempts) (routeDecision, error) {
-	if isReadKind(b.class.Kind) {
-		s.setTablesRead(b)
-		defer s.clearTablesRead()
-	}
-	return s.chooseNodeForRead(t.failedNodes, t.followerRefused)
-}
-
-// setTablesRead records the tables that the batch reads, so that the choice of a node considers
-// only changes to those tables.
-func (s *session) setTablesRead(b *batch) {
-	s.footprint, s.placingStatement = b.class.Footprint, true
-	if !s.cycle.hasBind { // preparing a statement reads only catalogs
-		s.footprint = route.Footprint{Known: true}
-	}
-}
-
-// clearTablesRead forgets which tables the current read uses, once a node has been chosen for it.
-func (rs *requestState) clearTablesRead() {
-	rs.footprint, rs.placingStatement = route.Footprint{}, false
 }
 
 // acquireConnForRead acquires a connection to the chosen node and verifies that the server has replayed
@@ -154,11 +132,10 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 		s.followerRead.RecordReturnToLeader()
 		return true, s.checkForLostWrites() // the leader may have changed during the wait
 	}
-	acquired, err = s.verifyReplayLSN(r)
-	if !acquired {
+	if acquired = s.verifyReplayLSN(r); !acquired {
 		s.avoidNodeUnlessLast(t, r.node)
 	}
-	return acquired, err
+	return acquired, nil
 }
 
 // runRead applies the session's settings to its server connection and runs a read there.
@@ -238,7 +215,7 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c.resetForRetry()
 	if conflict {
 		s.recordRecoveryConflict()
-		if t.markNodeFailed(r.node); s.hasConflictFreeFollower(t.failedNodes) {
+		if t.markNodeFailed(r.node); placement.HasConflictFreeFollower(s.srv.board.View(), t.failedNodes) {
 			return
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -99,7 +100,7 @@ func (s *session) recordDryRun(b *batch) {
 	onFollower := s.dryRunTxn != dryRunOnLeader
 	key := dryRunResultKey{database: s.connSpec.login.Database, reason: b.class.Reason}
 	if !onFollower && isReadKind(b.class.Kind) {
-		key.why = s.noFollowerReason()
+		key.why = s.dryRunLeaderOnlyReason()
 		if inTxn {
 			key.why = placement.WhyConnectionHeld
 		}
@@ -124,7 +125,7 @@ func (s *session) recordDryRun(b *batch) {
 // off.
 func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	switch {
-	case !b.complete || s.noFollowerReason() != placement.WhyNotRouted:
+	case !b.complete || s.dryRunLeaderOnlyReason() != placement.WhyNotRouted:
 		return dryRunOnLeader
 	case b.class.Kind == route.Begin && s.wouldDeferTxnStart(b):
 		return dryRunOptimistic
@@ -151,16 +152,23 @@ func (s *session) fetchesLSNAfterCommit() bool {
 	return s.policy.Delivery == placement.DeliverInline || s.policy.Advise
 }
 
-// simulatedRead is a session without a client, used in dry-run mode. It chooses a node for one read as
-// the real session would have, without running the read.
+// dryRunLeaderOnlyReason returns why reads would run on the leader even without dry-run mode, or placement.WhyNotRouted.
+func (s *session) dryRunLeaderOnlyReason() placement.Why {
+	policy := *s.policy
+	policy.Advise = false
+	return readplan.LeaderOnly(&readplan.Read{Policy: &policy, NoCatalog: s.db.Catalog() == nil})
+}
+
+// simulatedRead is a task that plans a read of dry-run mode without running it.
 type simulatedRead struct {
-	session     session
-	request     requestState
-	policy      placement.Policy
-	scratchLoop loopState // receives the simulated read's counts, to keep them out of the real statistics
-	advice      *Advice
-	queries     []*querystats.Entry // statistics entries of the read's statements
-	owner       *loopState          // the event loop that reuses this struct after the simulation
+	plan     readplan.Plan
+	cluster  clusterFacts
+	policy   placement.Policy
+	memory   memory.Memory
+	affinity readplan.Affinity
+	advice   *Advice
+	queries  []*querystats.Entry // statistics entries of the read's statements
+	owner    *loopState          // the event loop that reuses this struct after the simulation
 }
 
 // startSimulatedRead starts a task that finds out, in dry-run mode, whether a follower would have
@@ -168,41 +176,46 @@ type simulatedRead struct {
 // replayed only the session's writes. The session's earlier reads are ignored, because they ran on
 // the leader and saw more than they would have on a follower.
 func (s *session) startSimulatedRead(a *Advice, b *batch) {
-	shadow := &simulatedRead{}
+	var sim *simulatedRead
 	if free := &s.loopState.freeSimulatedReads; len(*free) > 0 {
-		shadow, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
+		sim, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
+	} else {
+		sim = new(simulatedRead)
 	}
-	shadow.policy, shadow.advice, shadow.owner = *s.policy, a, s.loopState
-	shadow.policy.Lost = placement.LostError // the simulation has no client, so return an error instead of sending a notice
-	shadow.queries = s.cycle.appendStatsEntries(shadow.queries[:0])
-	x := &shadow.session
-	x.requestState, x.db = &shadow.request, s.db
-	x.catalogID = s.catalogID
-	if x.clearTablesRead(); isReadKind(b.class.Kind) {
-		x.footprint, x.placingStatement = b.class.Footprint, true
+	read := s.describeRead()
+	sim.cluster, sim.policy, sim.memory, sim.affinity = s.cluster, *s.policy, memory.New(), s.affinity
+	sim.policy.Advise = false
+	sim.memory.ImportToken(s.srv.board.View(), s.tokenState.Token())
+	sim.advice, sim.queries, sim.owner = a, s.cycle.appendStatsEntries(sim.queries[:0]), s.loopState
+
+	read.Cluster, read.Policy, read.Memory, read.Affinity = &sim.cluster, &sim.policy, &sim.memory, &sim.affinity
+	read.Pools, read.FollowersOnly, read.Conflicted = nil, false, false
+	if isReadKind(b.class.Kind) {
+		read.Tables, read.OneStatement = b.class.Footprint, true
 	}
-	x.srv, x.loopState, x.loop, x.policy, x.followerSeed, x.tokenState = s.srv, &shadow.scratchLoop, s.loop, &shadow.policy, s.followerSeed, memory.New()
-	x.tokenState.ImportToken(s.srv.board.View(), s.tokenState.Token())
-	s.loop.Start(shadow)
+	sim.plan.Start(&read, topology.Now())
+	s.loop.Start(sim)
 }
 
-// Run implements reactor.Runner. It chooses a node for the simulated read, and records the outcome
-// in the dry-run results.
-func (shadow *simulatedRead) Run(t *reactor.Task) {
-	shadow.session.task = t
-	r, err := shadow.session.chooseNodeWithinTimeout(0)
-	if err != nil || r.onLeader {
-		shadow.advice.Late++
+// Run implements reactor.Runner. It follows the plan, and records the outcome in the dry-run results.
+func (sim *simulatedRead) Run(t *reactor.Task) {
+	board, w := sim.cluster.srv.board, waiter{sim.cluster.srv, t, new(bool)}
+	d := sim.plan.Next(board.View(), topology.Now())
+	for ; d.Action == readplan.Await; d = sim.plan.Next(board.View(), topology.Now()) {
+		w.await(sim.plan.Wait())
+	}
+	if d.Action != readplan.RunOnFollower {
+		sim.advice.Late++
 	} else {
-		shadow.advice.Followers++
-		for _, e := range shadow.queries {
+		sim.advice.Followers++
+		for _, e := range sim.queries {
 			e.DryRunFollowers++
 		}
-		if r.waited > 0 {
-			shadow.advice.Waits.observe(r.waited)
+		if d.Waited > 0 {
+			sim.advice.Waits.observe(d.Waited)
 		}
 	}
-	shadow.owner.freeSimulatedReads = append(shadow.owner.freeSimulatedReads, shadow)
+	sim.owner.freeSimulatedReads = append(sim.owner.freeSimulatedReads, sim)
 }
 
 // roundRobinStalenessCheck is a dry-run task that checks whether a read would have been stale if a round-robin

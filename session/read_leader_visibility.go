@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
-	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -32,35 +32,6 @@ const defaultVisibilityTimeout = time.Second
 // commitVisibilityDelay is the time allowed for an ordinary commit to become visible on the leader.
 const commitVisibilityDelay = 20 * time.Millisecond
 
-// commitsToAwaitOnLeader returns which commits must be visible on the leader before the session
-// may use the leader. Normally these are the commits that the session's last read on a follower
-// could have seen. At consistency level strong, they are all commits that any follower has shown so
-// far. That stricter rule does not apply to a statement that writes, because such a statement sees
-// the newest version of the rows that it changes anyway. The second result is false if there is
-// nothing to wait for.
-func (s *session) commitsToAwaitOnLeader(class *route.Class) (need lagwatch.Need, needed bool) {
-	need.Leader, need.Node = true, noNode
-	switch {
-	case s.srv.options().IgnorePositions:
-	case s.policy.Level == placement.LevelStrong && mayReadData(class):
-		need.Followers, need.Shown = true, topology.Now()
-	case s.followerRead.Node() != noNode && s.followerRead.Node() != s.srv.board.View().Leader:
-		need.Node, need.Shown = s.followerRead.Node(), s.followerRead.At()
-	}
-	return need, need.Shown != 0
-}
-
-// mayReadData reports whether a statement that runs on the leader may query table data, or may
-// begin a transaction that does.
-func mayReadData(class *route.Class) bool {
-	switch class.Reason {
-	case route.ReasonDML, route.ReasonSetting, route.ReasonOwn, route.ReasonUtility:
-		return false
-	default:
-		return true
-	}
-}
-
 // errNotVisibleOnLeader means that the wait for commits to become visible on the leader timed out.
 var errNotVisibleOnLeader = errors.New("a commit is not visible on the leader yet")
 
@@ -77,7 +48,7 @@ func (s *session) ensureCommitsVisibleOnLeader(class *route.Class) (epoch uint64
 // wait times out and a follower could run the read, it sets retry, so that a node is chosen again. After
 // LeaderWait it fails the read, which would be stale on the leader.
 func (s *session) ensureLeaderIsFreshForRead(b *batch, r *routeDecision, t *readAttempts) (epoch uint64, retry bool, err error) {
-	if t.followerRefused || r.level == placement.LevelLeader {
+	if t.followerRefused || s.policy.Guarantees().Leader {
 		epoch, err = s.ensureCommitsVisibleOnLeader(&b.class)
 		return epoch, false, err
 	}
@@ -99,14 +70,14 @@ func (s *session) ensureLeaderIsFreshForRead(b *batch, r *routeDecision, t *read
 // requireCommitsVisibleOnLeader waits until every commit that the session saw on followers is also visible
 // on the leader. It returns the epoch of that leader, or 0 if there is no leader.
 func (s *session) requireCommitsVisibleOnLeader(class *route.Class) (epoch uint64, err error) {
-	need, needed := s.commitsToAwaitOnLeader(class)
 	v := s.srv.board.View()
-	if !needed {
+	need, needed := readplan.CommitsToAwaitOnLeader(v, topology.Now(), s.policy, &s.followerRead, class)
+	if !needed || s.srv.options().IgnorePositions {
 		return v.Epoch, nil
 	}
 	s.srv.leaderSnapshot.wantedAt.Store(int64(topology.Now()))
 	switch {
-	case s.leaderSnapshotCoversRead(v, &need) || isVisibleOnLeader(v, &need) && !isFollowerGone(v, &need):
+	case s.leaderSnapshotCoversRead(v, &need) || readplan.IsVisibleOnLeader(v, &need) && !readplan.IsFollowerGone(v, &need):
 		return v.Epoch, nil
 	case v.Leader == topology.NoLeader:
 		return 0, nil
@@ -123,19 +94,19 @@ func (s *session) awaitCommitsVisibleOnLeader(need lagwatch.Need) (epoch uint64,
 	// visible, unless a long transaction is running.
 	if need.Node != noNode && s.followerRead.HasSnapshot() {
 		now := topology.Now()
-		s.awaitClusterState(leaderSampleNeed, func(v *topology.View) bool {
+		s.waiter().until(leaderSampleNeed, func(v *topology.View) bool {
 			_, ok := memory.LeaderPositionSince(v, now)
 			return ok || s.leaderSnapshotCoversRead(v, &need)
 		}, deadline)
 	}
-	ok := !s.cancelled && s.awaitClusterState(need, func(v *topology.View) bool {
-		return s.leaderSnapshotCoversRead(v, &need) || isVisibleOnLeader(v, &need)
+	ok := !s.cancelled && s.waiter().until(need, func(v *topology.View) bool {
+		return s.leaderSnapshotCoversRead(v, &need) || readplan.IsVisibleOnLeader(v, &need)
 	}, deadline)
 	if s.leaderSnapshotCoversRead(s.srv.board.View(), &need) {
 		return s.followerRead.Epoch(), nil
 	}
 	v := s.srv.board.View()
-	if isFollowerGone(v, &need) {
+	if readplan.IsFollowerGone(v, &need) {
 		s.task.Sleep(commitVisibilityDelay)
 	}
 	switch {
@@ -203,32 +174,6 @@ func (l *leaderSnapshotCache) store(s topology.Snapshot, epoch uint64) {
 func (l *leaderSnapshotCache) includesCommitsBefore(xmax, epoch uint64) bool {
 	latest := l.latest.Load()
 	return latest != nil && latest.epoch == epoch && latest.Passed(xmax)
-}
-
-// isVisibleOnLeader reports whether every commit that was visible on the followers listed in the
-// need argument is now visible on the leader. Followers that are no longer live are ignored.
-func isVisibleOnLeader(v *topology.View, need *lagwatch.Need) bool {
-	if v.Leader == topology.NoLeader {
-		return false
-	}
-	for i := range v.Nodes {
-		n := &v.Nodes[i]
-		if isLiveFollower(n) && (need.Node == i || need.Followers) && n.Shown < need.Shown {
-			return false
-		}
-	}
-	return true
-}
-
-// isFollowerGone reports whether need.Node is no longer a live follower. Such a node cannot be
-// checked, but the commits that were visible on it become visible on the leader within a moment.
-func isFollowerGone(v *topology.View, need *lagwatch.Need) bool {
-	return need.Node != noNode && !isLiveFollower(&v.Nodes[need.Node])
-}
-
-// isLiveFollower reports whether n may serve reads. Another follower may have commits that the leader will never show.
-func isLiveFollower(n *topology.Node) bool {
-	return n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging)
 }
 
 // awaitLeaderBeforeTokenReport waits, before the session's token is reported to the client, until the

@@ -1,12 +1,8 @@
 package session
 
 import (
-	"time"
-
-	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/lagwatch"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -28,11 +24,10 @@ var (
 // settings to it.
 func (s *session) acquireFollowerConn(b *batch) (node int, err error) {
 	for t := (readAttempts{count: 1}); ; t.count++ {
-		r, err := s.chooseNodeForRead(t.failedNodes, false)
+		r, err := s.chooseNodeForAttempt(nil, &t)
 		if err != nil {
 			return noNode, err
 		}
-		s.tracksReads = s.needsMonotonicReads(r)
 		if acquired, err := s.acquireConnForRead(b, &r, &t); err != nil {
 			return noNode, err
 		} else if acquired {
@@ -45,26 +40,9 @@ func (s *session) acquireFollowerConn(b *batch) (node int, err error) {
 // serve the read. A read-only session cannot turn to the leader, so it tries its last follower again.
 func (s *session) avoidNodeUnlessLast(t *readAttempts, node int) {
 	const attempts = 3
-	if !s.readOnly || t.count >= attempts || hasFollowerForStaleRead(s.srv.board.View(), t.failedNodes|1<<uint(node)) {
+	if !s.readOnly || t.count >= attempts || readplan.HasAnyFollower(s.srv.board.View(), t.failedNodes|1<<uint(node)) {
 		t.markNodeFailed(node)
 	}
-}
-
-// awaitAnyFollower waits until a follower that the read has not tried yet is usable, or until the
-// timeout Options.LeaderWait expires. It fails only if the statement is cancelled.
-func (s *session) awaitAnyFollower(tried uint64) error {
-	usable := func(v *topology.View) bool { return hasFollowerForStaleRead(v, tried) }
-	s.awaitClusterState(lagwatch.Need{Followers: true, Node: noNode}, usable, time.Now().Add(s.srv.options().LeaderWait))
-	if s.cancelled {
-		return errCancelled
-	}
-	return nil
-}
-
-// hasFollowerForStaleRead reports whether any follower can serve a read if replication lag is
-// ignored. The argument tried is a bit mask of nodes to exclude.
-func hasFollowerForStaleRead(v *topology.View, tried uint64) bool {
-	return placement.Pick(v, placement.Ask{Stay: noNode, Tried: tried, Stale: true}).Why != placement.WhyNoFollower
 }
 
 // recreateFailedTxnOnFollower recreates the session's failed transaction on a follower, for a

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -35,10 +36,10 @@ func (s *session) requireFollowerAtLogin() error {
 		return nil
 	}
 	isDecided := func(v *topology.View) bool {
-		return hasFollowerForStaleRead(v, 0) || !slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.State == topology.Unknown })
+		return readplan.HasAnyFollower(v, 0) || !slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.State == topology.Unknown })
 	}
-	s.awaitClusterState(lagwatch.Need{Followers: true, Node: noNode}, isDecided, time.Now().Add(s.srv.options().LeaderWait))
-	if hasFollowerForStaleRead(s.srv.board.View(), 0) {
+	s.waiter().until(lagwatch.Need{Followers: true, Node: noNode}, isDecided, time.Now().Add(s.srv.options().LeaderWait))
+	if readplan.HasAnyFollower(s.srv.board.View(), 0) {
 		return nil
 	}
 	return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no follower is available for the read-only endpoint"})

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
@@ -36,10 +35,4 @@ func (s *session) hadRecoveryConflict() bool {
 		}
 	}
 	return false
-}
-
-// hasConflictFreeFollower reports whether the current read has had a recovery conflict, and an
-// untried follower exists that will not cancel it.
-func (s *session) hasConflictFreeFollower(tried uint64) bool {
-	return s.readConflicted && placement.HasConflictFreeFollower(s.srv.board.View(), tried)
 }

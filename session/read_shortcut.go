@@ -1,7 +1,7 @@
 package session
 
 import (
-	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -29,8 +29,9 @@ type shortcutRead struct {
 	stage       shortcutStage
 	request     simpleRead
 	route       routeDecision
-	speculation speculation
-	acquireErr  error // why no connection could be acquired
+	speculative bool         // the leader has yet to report its latest commit
+	followerPos lsn.Position // what the follower was known to have replayed when a speculative read was sent
+	acquireErr  error        // why no connection could be acquired
 }
 
 // shortcutStage is the progress of a read on the shortcut (the fast path that needs no task).
@@ -98,7 +99,7 @@ func (s *session) readShortcutRequest() bool {
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
 	s.policy, s.cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
-	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.chooseFollowerNoWait(&s.shortcut.route) {
+	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.chooseFollowerNoWait() {
 		s.shortcut = shortcutRead{}
 		return false
 	}
@@ -109,33 +110,21 @@ func (s *session) readShortcutRequest() bool {
 
 // chooseFollowerNoWait chooses a follower for a read. It returns false if the read would have to wait,
 // or needs extra work such as a report to the client.
-func (s *session) chooseFollowerNoWait(r *routeDecision) bool {
-	v, p := s.srv.board.View(), s.policy
-	if s.leaderOnlyReason(false) != placement.WhyNotRouted || !s.tokenState.HasNothingToReport(v) {
+func (s *session) chooseFollowerNoWait() bool {
+	v, now, sc := s.srv.board.View(), topology.Now(), &s.shortcut
+	if !s.tokenState.HasNothingToReport(v) {
 		return false
 	}
-	levelPos, known, speculative := s.positionRequiredByLevelNoWait()
-	if !known {
+	read := s.describeRead()
+	read.Tables, read.OneStatement, read.Speculation = sc.request.class.Footprint, true, &s.loopState.speculationBudget
+	s.plan.Start(&read, now)
+	d := s.plan.Next(v, now)
+	if d.Action != readplan.RunOnFollower || d.FellBack {
 		return false
 	}
-	if speculative {
-		s.shortcut.speculation.arrivedAt = topology.Now()
-	}
-	req := s.routingInputForRead(v, 0, levelPos)
-	d := placement.Pick(v, req)
-	if s.shouldTryPerTableFreshness(d) {
-		req.Need, _ = s.requiredPositionForTables(req.Need, &s.shortcut.request.class.Footprint)
-		d = placement.Pick(v, req)
-	}
-	if d.Wait || d.Why == placement.WhyNoFollower || req.Return || s.wouldSwitchFollower(d.Node) {
-		return false
-	}
-	s.requiredPos = req.Need
-	if p.Level == placement.LevelBounded {
-		s.requiredPos = v.Nodes[d.Node].Position // record the follower's position, which is within the staleness limit
-	}
-	*r = routeDecision{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, soleProxy: !speculative, requiredPos: s.requiredPos, view: v}
-	s.tracksReads = p.Remembers()
+	sc.route, _ = s.applyDecision(v, &d)
+	sc.route.reason, sc.speculative = route.ReasonRead, d.Speculative
+	s.tracksReads = readplan.IsMonotonic(s.policy, false, d.Why)
 	// If the session is likely to use the leader next, leave the fast path: the general path
 	// fetches the follower's MVCC snapshot together with the read.
 	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast()
@@ -162,7 +151,7 @@ func (s *session) tryAcquireConn() bool {
 // setup first. It returns false if the read must continue on the general path, in a task.
 func (s *session) sendShortcutRequest() bool {
 	c, request := s.serverConn, &s.shortcut.request
-	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || s.mustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed() {
+	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || s.mustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed(&s.shortcut.route) {
 		return false
 	}
 	s.recordSessionAsConnUser()
@@ -171,8 +160,8 @@ func (s *session) sendShortcutRequest() bool {
 		s.recordPlans(false)
 	}
 	s.shortcut.stage, s.lastRoute = stageSent, s.shortcut.route
-	if s.shortcut.speculation.arrivedAt != 0 {
-		s.shortcut.stage, s.shortcut.speculation.followerPos = stageSpeculating, s.knownFollowerPosition()
+	if sc := &s.shortcut; sc.speculative {
+		sc.stage, sc.followerPos = stageSpeculating, readplan.KnownReplayPosition(s.srv.board.View(), describeConn(c), sc.route.requiredPos)
 	}
 	data := request.bytesForServer(&s.clientIn)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
@@ -245,5 +234,5 @@ func (s *session) finishShortcut() {
 	s.recordShortcutQuery()
 	s.releaseConn()
 	s.clientIn.Consume(s.clientIn.Len())
-	s.shortcut, s.requiredPos = shortcutRead{}, lsn.Position{}
+	s.shortcut = shortcutRead{}
 }

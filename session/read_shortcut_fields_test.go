@@ -31,7 +31,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 		"changed by a reload, which the guard on the configuration detects": {&s.poolMode, &s.basePolicy},
 		"used or updated by the shortcut as by a task": {
 			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
-			&s.tracksReads, &s.followerSeed, &s.rebalanceCheckedAt, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
+			&s.tracksReads, &s.affinity, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
 			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.parsedAt, &s.statementBytes, &s.excessBytes, &s.unnamed, &s.traffic,
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
 		},

@@ -41,7 +41,7 @@ func (s *session) finishReadOnGeneralPath(b *batch) (err error) {
 	switch {
 	case sc.stage == stageSent:
 		err = s.relayResponseToSentRead()
-	case sc.speculation.arrivedAt != 0 && sc.acquireErr == nil:
+	case sc.speculative && sc.acquireErr == nil:
 		return s.retryWithoutSpeculation(b, &sc)
 	default:
 		if acquired, err := s.verifyReadConn(r, t, sc.acquireErr); err != nil {

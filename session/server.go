@@ -17,6 +17,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -163,7 +164,7 @@ type loopState struct {
 	freeStepSlices    [][]step        // free list of slices for cycle.steps
 	stmtNames         nameCache       // interned statement names
 	connSpecs         connSpecCache
-	speculationBudget speculationBudget
+	speculationBudget readplan.SpeculationBudget
 
 	freeSimulatedReads []*simulatedRead // free list of the simulated reads of dry-run mode (read_dry_run.go)
 	roundRobinNode     int              // in dry-run mode, the follower that the simulated round-robin balancer chose last

@@ -66,7 +66,7 @@ func (s *Server) CutOver(ctx context.Context, to Cutover) error {
 		s.closeHeldConnections(node)
 	}
 	s.catalogs.ReloadAfterCutover()
-	s.acked.Reset()
+	s.reads.Acked.Reset()
 	s.rejectedSettings.Clear()
 	s.forEachSession((*session).clearWALPositions)
 	s.recordFormerSystemID(old.System, to.System)
@@ -153,7 +153,7 @@ func (s *Server) finishCutoverLocked() {
 	if leader == topology.NoLeader {
 		leader = s.cutover.primary
 	}
-	s.acked.RecordExternalCommits(now)
+	s.reads.Acked.RecordExternalCommits(now)
 	s.forEachSession(func(x *session) {
 		if x.db != nil && !x.dedicatedTask {
 			x.tokenState.RecordRead(leader, 0, now)

@@ -179,7 +179,7 @@ func (s *session) updateToken() error {
 	}
 	written := lsn.Position{Timeline: v.TimelineOf(node), LSN: lsn.Normalize(at, v.Segment)}
 	s.tokenState.RecordCommit(v, written)
-	s.srv.acked.RecordCommit(written)
+	s.srv.reads.Acked.RecordCommit(written)
 	s.scheduleCommitAckDelayForPeers()
 	return nil
 }
@@ -217,7 +217,7 @@ func (p *consistencyState) recordFollowerRead(node int, now topology.Instant, xm
 func (s *session) recordWrite(node int) {
 	timeline, now := s.srv.board.View().TimelineOf(node), topology.Now()
 	s.tokenState.RecordPendingWrite(node, timeline, now)
-	s.srv.acked.RecordCommitWithUnknownLSN(timeline, now)
+	s.srv.reads.Acked.RecordCommitWithUnknownLSN(timeline, now)
 	s.scheduleCommitAckDelayForPeers()
 }
 

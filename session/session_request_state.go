@@ -4,9 +4,8 @@ import (
 	"container/list"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
-	"github.com/lsnproxy/lsnproxy/lsn"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -18,33 +17,28 @@ type requestState struct {
 	ioBuffers
 	requestTimes
 	shortcut    shortcutRead
+	plan        readplan.Plan // of the current read
+	cluster     clusterFacts  // for that plan
 	readQueue   readQueue
 	reserved    reservedConn
 	cycle       cycle
 	recordedTxn recordedTxn
 	deferred    deferredReports
 	// commands that give the connection the session's settings, to be sent before the next batch
-	pendingSettings  *setting.Change
-	settingsDenied   bool            // a server has denied the session's settings during this batch
-	abortedByProxy   bool            // the transaction has failed because of an internal query, and the client was told
-	requiredPos      lsn.Position    // the WAL position that a follower must have replayed to serve the current read
-	footprint        route.Footprint // the tables that the current read uses; the zero value means all
-	catalogID        uint64          // ID of the catalog snapshot that was current just before the read was classified
-	placingStatement bool            // a node is being chosen for one statement, not for a whole transaction
-	mayWrite         bool            // the request may write, and has passed the check for paused writes
-	soleProxy        bool            // at consistency level auto, the node was chosen without querying the leader, because this is the only proxy
-	commandInPortal  bool            // a portal on the follower may hold a statement that is not a query, and has not run yet
-	requestWasSplit  bool            // the client has a response to an earlier part of its current request
+	pendingSettings *setting.Change
+	settingsDenied  bool   // a server has denied the session's settings during this batch
+	abortedByProxy  bool   // the transaction has failed because of an internal query, and the client was told
+	catalogID       uint64 // ID of the catalog snapshot that was current just before the read was classified
+	mayWrite        bool   // the request may write, and has passed the check for paused writes
+	commandInPortal bool   // a portal on the follower may hold a statement that is not a query, and has not run yet
+	requestWasSplit bool   // the client has a response to an earlier part of its current request
 	// the current transaction may have changed client_min_messages (write_sync_commit.go)
 	txnMaySuppressWarnings bool
 	// ackAfter is the time until which a commit's acknowledgement may be delayed, so that other
 	// proxies can notice that this proxy is running. It is 0 if no delay is needed.
-	ackAfter topology.Instant
-	// failedSpeculation describes the previous attempt of the current read, if that attempt was
-	// sent before the leader had reported its latest commit and had to be discarded.
-	failedSpeculation speculation
-	txnStart          time.Duration // loop clock time at which the current transaction began
-	closeCause        error         // why the proxy closed the held connection
+	ackAfter   topology.Instant
+	txnStart   time.Duration // loop clock time at which the current transaction began
+	closeCause error         // why the proxy closed the held connection
 
 	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
 	capture *capturedResponse // if not nil, the response is written here instead of to the client

@@ -5,6 +5,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
@@ -23,12 +24,11 @@ type consistencyState struct {
 	sessionPolicy    *placement.Policy     // basePolicy with the session's SET commands applied
 	txnScope         txnPolicyScope        // policy overrides of the current transaction
 
-	tokenState         memory.Memory       // the token, which covers the session's writes and reads
-	followerRead       memory.FollowerRead // the last read on a follower since the session last used the leader
-	readConflicted     bool                // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
-	tracksReads        bool                // later reads must see at least what the current read sees
-	followerSeed       uint32              // random number that selects the session's preferred follower
-	rebalanceCheckedAt topology.Instant    // when the session last checked whether to return to its preferred follower
+	tokenState     memory.Memory       // the token, which covers the session's writes and reads
+	followerRead   memory.FollowerRead // the last read on a follower since the session last used the leader
+	readConflicted bool                // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
+	tracksReads    bool                // later reads must see at least what the current read sees
+	affinity       readplan.Affinity
 }
 
 // updateTokenWithPendingLSNs advances the session's token to cover the reads and writes whose
@@ -37,7 +37,7 @@ type consistencyState struct {
 func (s *session) updateTokenWithPendingLSNs(deadline time.Time) bool {
 	m := &s.tokenState
 	return m.IsResolved() ||
-		s.awaitClusterState(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.PendingResolvedPredicate(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
+		s.waiter().until(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.PendingResolvedPredicate(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
 }
 
 // reportsTokens reports whether tokens are sent to the client.

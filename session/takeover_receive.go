@@ -39,7 +39,7 @@ func (s *Server) Inherit() *Arrivals {
 
 // Done records that the old process no longer serves any client.
 func (a *Arrivals) Done() {
-	a.srv.acked.RecordExternalCommits(topology.Now())
+	a.srv.reads.Acked.RecordExternalCommits(topology.Now())
 	a.srv.predecessorActive.Store(false)
 	a.SetRemainingClients(ClientCounts{})
 }

@@ -138,7 +138,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 		return nil
 	case mustStay, s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
 		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
-		return s.awaitCurrentTxnFollower()
+		return s.awaitCurrentTxnFollower(s.describeTxnRead())
 	case !b.class.Multi:
 		s.rollBackFailedFollowerTxn()
 		return nil

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -35,7 +36,7 @@ func (s *session) ensureTxnIsFresh(b *batch) (err error) {
 		}
 	case s.needsFresherData():
 		err = s.awaitFollowerOrMoveTxnToLeader(b)
-	case s.policy.Level == placement.LevelAuto || s.batchMayReadAfterTxnEnds(b):
+	case readplan.ChecksEachSnapshot(s.policy) || s.batchMayReadAfterTxnEnds(b):
 		err = s.ensureTxnSeesLatestCommits(b)
 	}
 	if tr := &s.recordedTxn; err == nil {
@@ -168,24 +169,24 @@ func (s *session) needsFresherData() bool {
 }
 
 // ensureTxnSeesLatestCommits checks, for each new snapshot of a transaction on a follower, that the
-// follower has every commit that consistency level auto requires. If not, the transaction moves to
+// follower has every commit that the consistency level requires. If not, the transaction moves to
 // the leader, or waits if it cannot move.
 func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
+	read := s.describeTxnRead()
 	// Usually the next snapshot is the transaction's first, and then any table may be read with it.
 	if took := s.recordedTxn.tookSnapshot(); s.txnStatus == wire.InTx && (took || s.onlyPrepares()) && !s.batchMayReadAfterTxnEnds(b) {
 		switch perStatement, err := s.hasPerStatementSnapshots(); {
 		case err != nil || took && !perStatement:
 			return err
 		case perStatement && !s.runsEarlierReader(b) && !s.mayRunCommandInPortal():
-			s.setTablesRead(b)
-			defer s.clearTablesRead()
+			read.Tables, read.OneStatement = s.tablesRead(b), true
 		}
 	}
-	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
+	if current, err := s.isTxnFollowerCurrent(read, 0); current || err != nil {
 		return err
 	}
 	if p := s.unusedUnnamedPortal(); p != nil { // it is closed only if waiting does not help
-		if current, err := s.awaitTxnFollowerFor(maxWaitToMove); current || err != nil {
+		if current, err := s.isTxnFollowerCurrent(read, maxWaitToMove); current || err != nil {
 			return err
 		}
 		if err := s.closePortals(p); err != nil {
@@ -195,14 +196,14 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	if movable, err := s.canMoveTxn(b); err != nil {
 		return err
 	} else if !movable || s.moveWouldBlockClient(b) {
-		return s.awaitCurrentTxnFollower()
+		return s.awaitCurrentTxnFollower(read)
 	}
 	wait := maxWaitToMove
 	if s.recordedTxn.hasParameters() {
 		wait = 0
 	}
 	if !s.reserveLeaderConnWithin(wait) {
-		if recreated, err := s.awaitFollowerOutsideTxn(b); recreated {
+		if recreated, err := s.awaitFollowerOutsideTxn(b, read); recreated {
 			return err
 		}
 	}
@@ -226,11 +227,11 @@ func (s *session) moveTxnToLeaderForRead(b *batch) error {
 
 // awaitFollowerOutsideTxn rolls a movable transaction back, waits for its follower, and recreates it on the same
 // connection. An open transaction may be what blocks the replay. If the result is false, the transaction must move.
-func (s *session) awaitFollowerOutsideTxn(b *batch) (recreated bool, err error) {
+func (s *session) awaitFollowerOutsideTxn(b *batch, read readplan.Read) (recreated bool, err error) {
 	if !s.rollBackOnServer() {
 		return false, nil
 	}
-	if err = s.awaitCurrentTxnFollower(); err == errSnapshotOnFollower {
+	if err = s.awaitCurrentTxnFollower(read); err == errSnapshotOnFollower {
 		return false, nil
 	}
 	if s.rerunRecordedTxn(b) != nil { // also after a cancel, because the client may roll back to a savepoint
@@ -240,39 +241,29 @@ func (s *session) awaitFollowerOutsideTxn(b *batch) (recreated bool, err error) 
 	return true, err
 }
 
-// chooseTxnFollower is like chooseNodeForRead, with the transaction's follower as the only one. A missing
-// catalog does not count against it: moveTxnForStatement has decided where the statement may run.
-func (s *session) chooseTxnFollower() (routeDecision, error) {
-	others := ^(uint64(1) << uint(s.serverConn.Node))
-	if s.leaderOnlyReason(false) != placement.WhyNoCatalog {
-		return s.chooseNodeForRead(others, false)
-	}
-	s.readQueue.resetForNodeChoice(others, &s.footprint)
-	return s.chooseNodeWithinTimeout(others)
+// describeTxnRead returns a read of any table that only the transaction's follower may serve. A missing catalog does not
+// count against it: moveTxnForStatement has decided where the statement may run.
+func (s *session) describeTxnRead() readplan.Read {
+	read := s.describeRead()
+	read.Tried, read.NoCatalog = readplan.AllBut(s.serverConn.Node), false
+	return read
 }
 
-// isTxnFollowerCurrent reports whether a new read could run on the transaction's follower.
-func (s *session) isTxnFollowerCurrent() (bool, error) {
-	r, err := s.chooseTxnFollower()
-	return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed()), err
+// isTxnFollowerCurrent reports whether a read of describeTxnRead can run on the transaction's follower. If wait is not 0, it
+// replaces the session's wait.
+func (s *session) isTxnFollowerCurrent(read readplan.Read, wait time.Duration) (bool, error) {
+	read.Wait = wait
+	r, err := s.chooseNode(&read)
+	return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed(&r)), err
 }
 
 // awaitCurrentTxnFollower waits until isTxnFollowerCurrent holds, for a transaction that cannot move. It
 // returns errSnapshotOnFollower after Options.LeaderWait.
-func (s *session) awaitCurrentTxnFollower() error {
-	if current, err := s.awaitTxnFollowerFor(s.srv.options().LeaderWait); current || err != nil {
+func (s *session) awaitCurrentTxnFollower(read readplan.Read) error {
+	if current, err := s.isTxnFollowerCurrent(read, s.srv.options().LeaderWait); current || err != nil {
 		return err
 	}
 	return errSnapshotOnFollower
-}
-
-// awaitTxnFollowerFor is like isTxnFollowerCurrent, with the given wait in place of the session's.
-func (s *session) awaitTxnFollowerFor(wait time.Duration) (bool, error) {
-	savedPolicy, longWait := s.policy, *s.policy
-	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: wait}
-	s.policy = &longWait
-	defer func() { s.policy = savedPolicy }()
-	return s.isTxnFollowerCurrent()
 }
 
 // awaitFollowerOrMoveTxnToLeader makes a transaction on a follower see the data that the session's current token
@@ -283,14 +274,15 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	// The follower may have restarted between the session's last read there and the opening of this
 	// connection. In that case, first advance the token to cover that read.
 	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget()))
-	r, err := s.chooseTxnFollower()
+	read := s.describeTxnRead()
+	r, err := s.chooseNode(&read)
 	if err != nil || r.why == placement.WhyStale {
 		return err
 	}
 	noSnapshot := tr.countReads() == 0 && !tr.mayHaveSnapshot
-	canStay := known && !r.onLeader && s.isReplayConfirmed()
+	canStay := known && !r.onLeader && s.isReplayConfirmed(&r)
 	if !canStay && (noSnapshot && !s.isTxnFullyRecorded() || s.moveWouldBlockClient(b)) {
-		if err := s.awaitCurrentTxnFollower(); err != nil {
+		if err := s.awaitCurrentTxnFollower(read); err != nil {
 			return err
 		}
 		canStay = known
@@ -306,7 +298,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 			tr.policy = &both
 		}
 		tr.tokenAdvanced = tr.tokenAdvanced && !s.policy.Remembers()
-		s.tracksReads = s.tracksReads || s.needsMonotonicReads(r)
+		s.tracksReads = s.tracksReads || readplan.IsMonotonic(s.policy, r.onLeader, r.why)
 		return nil
 	}
 	if p := s.unusedUnnamedPortal(); p != nil { // the alternative is an error

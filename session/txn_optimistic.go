@@ -215,7 +215,7 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 func (s *session) beginTxnOnFollower(b *batch) error {
 	s.recordedTxn.policy, s.recordedTxn.tokenAdvanced, s.readConflicted = s.policy, false, false
 	for t := (readAttempts{count: 1}); ; t.count++ {
-		r, err := s.chooseNodeForRead(t.failedNodes, false)
+		r, err := s.chooseNodeForAttempt(nil, &t)
 		if err != nil {
 			return err
 		}
@@ -229,7 +229,6 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 			t.count-- // moving to a less busy node is not an attempt
 			continue
 		}
-		s.tracksReads = s.needsMonotonicReads(r)
 		if acquired, err := s.acquireConnForRead(b, &r, &t); err != nil {
 			return err
 		} else if !acquired {

@@ -249,7 +249,7 @@ func (s *session) importToken(text string) error {
 	}
 	v := s.srv.board.View()
 	for deadline := time.Now().Add(s.srv.options().LeaderWait); !anyNodeReachedToken(v, t); v = s.srv.board.View() {
-		leader, ok := s.awaitLeaderPosition(topology.Now(), deadline)
+		leader, ok := s.waiter().leaderPosition(deadline)
 		mayWait := time.Now().Before(deadline) && !s.cancelled && !s.mustStopForShutdown()
 		if !ok && mayWait && s.task.Sleep(leaseRetryDelay)&reactor.Closed == 0 {
 			continue // a new leader's first health check can come before the write lease

@@ -17,7 +17,7 @@ func TestAcknowledged(t *testing.T) {
 		t.Errorf("before any: %v", all)
 	}
 	for _, p := range []lsn.Position{at(1, 10), at(1, 30), at(1, 20), at(2, 25), at(1, 40), at(1, 35), at(3, 50), at(4, 60), at(5, 70), at(3, 55)} {
-		s.acked.RecordCommit(p)
+		s.reads.Acked.RecordCommit(p)
 	}
 	if want := []lsn.Position{at(2, 25), at(3, 55), at(4, 60), at(5, 70)}; !slices.Equal(s.Acknowledged(), want) {
 		t.Errorf("%v, want %v", s.Acknowledged(), want)
@@ -28,8 +28,8 @@ func TestAcknowledged(t *testing.T) {
 // sample, and that its timeline is reported if there is no such sample.
 func TestUnplaced(t *testing.T) {
 	s := Server{board: topology.NewBoard(nil)}
-	s.acked.RecordCommitWithUnknownLSN(1, 100)
-	s.acked.RecordCommitWithUnknownLSN(1, 90)
+	s.reads.Acked.RecordCommitWithUnknownLSN(1, 100)
+	s.reads.Acked.RecordCommitWithUnknownLSN(1, 90)
 	if placed, unplaced := s.Acknowledged(), s.Unplaced(); len(placed)+len(unplaced) != 0 {
 		t.Errorf("while its leader leads: %v, %v", placed, unplaced)
 	}
@@ -50,7 +50,7 @@ func TestUnplaced(t *testing.T) {
 
 func TestAcknowledgedForgetsWALThatTheLeaderHasLost(t *testing.T) {
 	s, recovered := Server{board: topology.NewBoard([]string{"n1:5432"})}, lsn.Position{Timeline: 1, LSN: 10}
-	s.acked.RecordCommit(lsn.Position{Timeline: 1, LSN: 30})
+	s.reads.Acked.RecordCommit(lsn.Position{Timeline: 1, LSN: 30})
 	for _, want := range []lsn.LSN{30, 10} { // the first sample may be older than the commit
 		s.board.Update(func(v *topology.View) {
 			v.Leader, v.Nodes[0].Position, v.Nodes[0].Sampled = 0, recovered, topology.Now()+1

@@ -98,7 +98,7 @@ func (s *session) finishChainedCommit() {
 func (s *session) recordNotification() {
 	if s.onLeader {
 		s.recordRead(s.serverConn.Node)
-		s.srv.acked.RecordExternalCommits(topology.Now())
+		s.srv.reads.Acked.RecordExternalCommits(topology.Now())
 		s.scheduleCommitAckDelayForPeers()
 	}
 }

@@ -179,16 +179,40 @@ type Policy struct {
 	Lost     LostWrite // how the client is told of writes that a failover may have lost
 }
 
+// CommitScope is a set of commits that a read must see.
+type CommitScope uint8
+
+// The scopes, from narrow to wide. Each counts the commits that were acknowledged before the read arrived.
+const (
+	NoCommits          CommitScope = iota
+	CommitsOfThisProxy             // acknowledged through this proxy
+	CommitsOfAnyProxy              // acknowledged through any proxy
+	AllCommits                     // acknowledged to any client
+)
+
+// Guarantees is what a consistency level promises of a read. Decisions depend on these, and not on the level's name.
+type Guarantees struct {
+	Leader      bool // it runs on the leader
+	OwnAccesses bool // on a follower, it sees everything that its session has written and read
+	Bounded     bool // it is within Policy.MaxAge and Policy.MaxBytes
+	Commits     CommitScope
+}
+
+var guarantees = [LevelCount]Guarantees{
+	LevelBounded: {Bounded: true},
+	LevelSession: {OwnAccesses: true},
+	LevelService: {OwnAccesses: true, Commits: CommitsOfThisProxy},
+	LevelAuto:    {OwnAccesses: true, Commits: CommitsOfAnyProxy},
+	LevelStrong:  {OwnAccesses: true, Commits: AllCommits},
+	LevelLeader:  {Leader: true},
+}
+
+// Guarantees returns the guarantees of the policy's level.
+func (p *Policy) Guarantees() Guarantees { return guarantees[p.Level] }
+
 // Remembers reports whether reads must see everything that the session has written and read, so
 // that the session has to track its token.
-func (p *Policy) Remembers() bool {
-	switch p.Level {
-	case LevelSession, LevelStrong, LevelService, LevelAuto:
-		return true
-	default:
-		return false
-	}
-}
+func (p *Policy) Remembers() bool { return p.Guarantees().OwnAccesses }
 
 // Unbounded reports whether the consistency level is "bounded" although no staleness limit is set.
 func (p *Policy) Unbounded() bool {

@@ -1,15 +1,15 @@
-package session
+package readplan
 
 import "testing"
 
 // TestSpeculationBudget checks that speculation continues while most attempts succeed, even with bursts of
 // failures. Otherwise it becomes rare until attempts succeed again.
 func TestSpeculationBudget(t *testing.T) {
-	var l speculationBudget
+	var l SpeculationBudget
 	made := func(reads int, right func(i int) bool) (n int) {
 		for i := range reads {
-			if l.allowSpeculativeRead() {
-				l.recordResult(right(i))
+			if l.allow() {
+				l.record(right(i))
 				n++
 			}
 		}
