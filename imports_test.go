@@ -40,7 +40,7 @@ var importRules = map[string]allowedImports{
 	"internal/login":       {"internal/clienterr internal/auth internal/placement pool lagwatch backend topology reactor wire", ""},
 	"internal/clienterr":   {"internal/auth pool backend wire", ""},
 	"internal/readplan":    {"internal/memory internal/placement route lagwatch topology lsn", ""},
-	"internal/txn":         {"internal/placement route wire", ""},
+	"internal/txn":         {"internal/placement route lsn wire", ""},
 	"internal/memory":      {"topology lsn", ""},
 	"route":                {"route/internal/lex internal/placement topology", ""}, // the last two only for deprecated aliases
 	"internal/placement":   {"topology lsn", ""},
@@ -49,7 +49,7 @@ var importRules = map[string]allowedImports{
 	"internal/walstream":   {"internal/freshness internal/wal internal/servers lagwatch backend topology reactor lsn wire", "pgx"},
 	"internal/querystats":  {"route", ""},
 	"internal/setting":     {"route", ""},
-	"internal/variable":    {"internal/placement route wire", ""},
+	"internal/variable":    {"internal/placement route lsn wire", ""},
 	"route/internal/lex":   {"", ""},
 	"topology":             {"lsn", ""},
 	"election":             {"lsn", "memberlist raft bbolt protobuf"},

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -54,12 +55,12 @@ func (s *Settings) Base(name string) (value string, known bool) {
 // unreportedSettings lists the settings whose defaults are queried on each new connection. They
 // change what statements mean or return, any role may set them, and servers do not report them (or
 // only the newest versions do). Their defaults can differ between servers, especially those that
-// initdb takes from the host's locale. idle_session_timeout is listed because the proxy enforces it,
+// initdb takes from the host's locale. The timeouts are listed because the proxy enforces them,
 // and client_min_messages because it can suppress the warning about a cancelled commit.
 var unreportedSettings = []string{
 	"array_nulls", "backslash_quote", "bytea_output", "client_min_messages", "default_text_search_config", "extra_float_digits",
 	"idle_session_timeout", "lc_monetary", "lc_numeric", "lc_time", "quote_all_identifiers", "row_security", "search_path",
-	"timezone_abbreviations", "transform_null_equals", "xmlbinary", "xmloption",
+	"timezone_abbreviations", "transform_null_equals", "xmlbinary", "xmloption", "idle_in_transaction_session_timeout",
 }
 
 var errUnexpectedResult = errors.New("unexpected result from the server for a settings query")
@@ -70,6 +71,9 @@ func queryDefaultSettings(ctx context.Context, h *servers.Conn) (map[string]stri
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	names := slices.DeleteFunc(append([]string{"role"}, unreportedSettings...), func(name string) bool { _, reported := h.ServerParams[name]; return reported })
+	if majorVersion(h.ServerParams["server_version"]) >= 17 { // an older server would log an error for each connection
+		names = append(names, "transaction_timeout")
+	}
 	for {
 		rows, err := runQuery(h, "SHOW "+strings.Join(names, ";SHOW "))
 		if _, refused := errors.AsType[*pgconn.PgError](err); refused && len(rows) < len(names) && len(names) > 1 {
@@ -89,6 +93,12 @@ func queryDefaultSettings(ctx context.Context, h *servers.Conn) (map[string]stri
 		}
 		return values, nil
 	}
+}
+
+// majorVersion returns the number that a server_version such as "17.2" or "18beta1" begins with, or 0.
+func majorVersion(version string) int {
+	major, _ := strconv.Atoi(strings.TrimSuffix(version, strings.TrimLeft(version, "0123456789")))
+	return major
 }
 
 // queryLoginTriggerSettings returns the settings that login triggers have changed, and stores their

@@ -82,7 +82,9 @@ func analyzeSource(src []byte, otherLanguage bool, code, literals *budget) body 
 	if literals.exceeded() {
 		b.strings = unanalyzedBody.strings
 	}
-	b.code.effect.timed = Timely(src)
+	if Timely(src) {
+		b.code.effect.uses |= usesTime
+	}
 	for _, found := range []*codeAnalysis{&b.code, &b.strings} {
 		found.called, found.budget = nil, nil
 		if found.effect.manySettings { // their names are lost, so they cannot be queried afterwards
@@ -343,6 +345,10 @@ func (r *codeAnalyzer) readCommand(i int, word string) {
 		r.addEffect(effect{reason: ReasonSessionState, frees: PinPrepared, prepared: true})
 	case "discard":
 		r.addEffect(effect{reason: ReasonSessionState, frees: ^PinNone, prepared: true})
+	case "open":
+		r.addEffect(effect{reason: ReasonRead, uses: opensCursor})
+	case "show":
+		r.readShow(i + 1)
 	case "close":
 		r.addEffect(effect{reason: ReasonRead, frees: PinCursor})
 	case "unlisten":

@@ -106,10 +106,19 @@ func (r *codeAnalyzer) readCurrentSetting(open int) {
 	switch {
 	case isCustomSetting(name):
 		r.addEffect(effect{reason: ReasonRead, reads: name})
+	case isModeSetting(name):
+		r.addEffect(effect{reason: ReasonRead, uses: usesModes})
 	case independent:
 	case r.tokenKind(open+1) == lex.TString && bytes.IndexByte(r.tokenText(open+1), '.') >= 0: // as in 'app.' || key
 	default:
 		r.addEffect(effect{reason: ReasonNodeSpecific})
+	}
+}
+
+// readShow records whether SHOW reads a mode of the transaction. Token i follows that word.
+func (r *codeAnalyzer) readShow(i int) {
+	if name := r.dottedName(i); isModeSetting(name) || name == "transaction" || name == "transaction_read_only" {
+		r.addEffect(effect{reason: ReasonRead, uses: usesModes})
 	}
 }
 

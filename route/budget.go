@@ -31,7 +31,7 @@ func (b *budget) exceeded() bool { return b.spent > maxWork }
 // unanalyzedEffect is the effect of code that is too large to analyze. As for dynamic SQL, its state lasts if the
 // database has native code.
 var unanalyzedEffect = effect{
-	reason: ReasonUnreadable, pin: PinUnread, timed: true, nextval: true, prepared: true,
+	reason: ReasonUnreadable, pin: PinUnread, uses: usesTime | usesModes | opensCursor, nextval: true, prepared: true,
 	userCode: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true, constants: true,
 }
 

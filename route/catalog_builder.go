@@ -218,7 +218,7 @@ func (b *catalogBuilder) addFunction(row []string) {
 	_, listed := harmlessInExtensions[function]
 	e, ok := effectOverride(function)
 	if is("x") && !e.lasting && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
-		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed, hiddenReads: extensionFunctionReadsTables(function)})
+		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, uses: body.code.effect.uses, hiddenReads: extensionFunctionReadsTables(function)})
 		return
 	}
 	if e = e.orNoEffect().merge(volatilityEffect(row[colMark], ReasonVolatile)); !ok && is("c") {
@@ -292,7 +292,7 @@ func (b *catalogBuilder) mergeEffectWithReason(table map[string]effect, name str
 // addWriteEffect records side effects on the session that a write to the relation can have, for
 // example through a trigger.
 func (b *catalogBuilder) addWriteEffect(relation string, e effect) {
-	e.reason, e.timed, e.unreplicated, e.hiddenReads, e.locks = ReasonRead, false, false, false, false // clear the fields that matter only for routing reads
+	e.reason, e.uses, e.unreplicated, e.hiddenReads, e.locks = ReasonRead, 0, false, false, false // clear the fields that matter only for routing reads
 	if e != noEffect {
 		b.mergeEffect(b.writeEffects, relation, e)
 	}
@@ -409,7 +409,7 @@ func (b *catalogBuilder) finish() {
 	b.exposeSchemas()
 	b.operators["!="] = b.operators["<>"] // PostgreSQL's scanner converts != to <>
 	for name, ofRow := range b.columnCallable {
-		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode || e.hiddenReads {
+		if e := b.functions[name]; e.reason != ReasonRead || e.uses != 0 || e.userCode || e.hiddenReads {
 			b.columns[name] = columnFunction{e, ofRow}
 		}
 	}

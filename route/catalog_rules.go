@@ -288,7 +288,7 @@ func (b *catalogBuilder) effectWithImplicitCalls(s *source) effect {
 func (b *catalogBuilder) effectOfImplicitCalls(code *codeAnalysis) effect {
 	all, work := noEffect, budget{}
 	add := func(e effect) {
-		e = effect{reason: e.orNoEffect().reason, unreplicated: e.unreplicated, timed: e.timed, reads: e.reads, userCode: e.userCode}
+		e = effect{reason: e.orNoEffect().reason, unreplicated: e.unreplicated, uses: e.uses, reads: e.reads, userCode: e.userCode}
 		if !work.spendBytes(all.mergeCost(e)) {
 			e.reason, e.reads = ReasonUnreadable, ""
 		}
@@ -322,7 +322,7 @@ func (b *catalogBuilder) applyDefinitionQuery(q *definitionQuery) {
 		e = effect{
 			reason: class.Reason, pin: class.Pin &^ class.ScopedPin, scopedPin: class.ScopedPin, schemas: class.PinSchemas,
 			frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
-			prepared: class.Prepared != PreparedNone, currval: class.unscopedPins()&PinSequence != 0, timed: class.Timed || q.code.effect.timed,
+			prepared: class.Prepared != PreparedNone, currval: class.unscopedPins()&PinSequence != 0, uses: class.uses() | q.code.effect.uses&usesTime,
 			constants: class.Constants, locks: class.Locks, resets: class.Resets,
 			userCode: class.RunsUserCode(), lasting: class.Lasting, dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
 			hiddenReads: !class.Footprint.Known,

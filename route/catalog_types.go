@@ -152,7 +152,7 @@ func (b *catalogBuilder) addEffectToAllExpressions(e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
-	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, lasting: e.lasting, hiddenReads: e.hiddenReads})
+	e = b.everywhere.merge(effect{reason: e.reason, uses: e.uses, userCode: e.userCode, lasting: e.lasting, hiddenReads: e.hiddenReads})
 	if e != b.everywhere {
 		b.everywhere = e
 		b.rules.restart = true

@@ -175,7 +175,7 @@ type Class struct {
 	// the statement has no expression that could call a function, as with SHOW, LOCK and LISTEN
 	Bare  bool
 	Plain bool // BEGIN of a read-write transaction that asks for no isolation level above READ COMMITTED
-	Opens bool // DECLARE of a cursor
+	Opens bool // DECLARE of a cursor, or a call of a function that may open one
 	// DEALLOCATE, DISCARD or CLOSE, which take a snapshot but read no table
 	Releases bool
 	Listen   bool // the query string has only LISTEN and UNLISTEN statements
@@ -257,6 +257,11 @@ type Class struct {
 	// SetsOnly means that the statement would be a plain read if it did not call set_config.
 	SetsOnly bool
 
+	// ReadsModes means that the statement may read the isolation level or the deferrable mode of its transaction.
+	ReadsModes bool
+	// ExportsSnapshot means that the statement may call pg_export_snapshot.
+	ExportsSnapshot bool
+
 	Savepoint Savepoint
 	Footprint Footprint
 
@@ -310,7 +315,7 @@ func (c *Class) Unknown() bool { return strings.Contains(c.Sets, AnySetting) }
 // known to leave any, and its text does not contain "lsnproxy". A simple read may still run
 // user-defined code.
 func Mere(sql []byte, c *Class) bool {
-	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, Footprint: c.Footprint, At: c.At} && !mentionsProxy(sql)
+	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, ReadsModes: c.ReadsModes, Opens: c.Opens, UserCode: c.UserCode, Footprint: c.Footprint, At: c.At} && !mentionsProxy(sql)
 }
 
 // mentionsProxy reports whether sql contains "lsnproxy", ignoring case.

@@ -11,6 +11,8 @@ import (
 type Control struct {
 	Tag      string // the command tag for CommandComplete
 	Snapshot bool   // the command asks for REPEATABLE READ or SERIALIZABLE
+	// Isolation is the level that the command names, as SHOW prints it, or empty.
+	Isolation string
 }
 
 // ParseControl parses a BEGIN, COMMIT or ROLLBACK statement. Unlike Classify, it checks the
@@ -40,6 +42,20 @@ func ParseControl(sql []byte) (Control, bool) {
 	return c, p.atEnd()
 }
 
+// ImportedSnapshot returns the identifier in a SET TRANSACTION SNAPSHOT statement, or "" for any other text.
+func ImportedSnapshot(sql []byte) string {
+	p := transactionCommandParser{lexer: lex.Lexer{Src: sql, Conforming: true}}
+	p.token = p.lexer.Next()
+	if !p.accept("set", "transaction", "snapshot") || p.token.Kind != lex.TString {
+		return ""
+	}
+	id, _ := unquote(sql[p.token.From:p.token.To])
+	if p.token = p.lexer.Next(); !p.atEnd() {
+		return ""
+	}
+	return string(id)
+}
+
 type transactionCommandParser struct {
 	lexer lex.Lexer
 	token lex.Token
@@ -67,9 +83,14 @@ func (p *transactionCommandParser) acceptWorkOrTransaction() {
 func (p *transactionCommandParser) acceptTransactionModes(c *Control) bool {
 	for comma := false; ; {
 		switch {
-		case p.accept("isolation", "level", "repeatable", "read"), p.accept("isolation", "level", "serializable"):
-			c.Snapshot = true
-		case p.accept("isolation", "level", "read", "committed"), p.accept("isolation", "level", "read", "uncommitted"):
+		case p.accept("isolation", "level", "repeatable", "read"):
+			c.Snapshot, c.Isolation = true, "repeatable read"
+		case p.accept("isolation", "level", "serializable"):
+			c.Snapshot, c.Isolation = true, "serializable"
+		case p.accept("isolation", "level", "read", "committed"):
+			c.Isolation = "read committed"
+		case p.accept("isolation", "level", "read", "uncommitted"):
+			c.Isolation = "read uncommitted"
 		case p.accept("read", "only"), p.accept("read", "write"), p.accept("deferrable"), p.accept("not", "deferrable"):
 		default:
 			return !comma

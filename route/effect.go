@@ -13,10 +13,10 @@ type effect struct {
 	pin      Pin
 	frees    Pin
 	arg      argRule
-	schema   bool   // may change the Catalog
-	prepared bool   // the object refers to prepared statements by name
-	currval  bool   // calls currval or lastval
-	timed    bool   // uses the transaction's start time
+	schema   bool // may change the Catalog
+	prepared bool // the object refers to prepared statements by name
+	currval  bool // calls currval or lastval
+	uses     txnUse
 	nextval  bool   // may call nextval
 	sets     string // settings that may be changed, separated by spaces
 	reads    string // custom settings that are read, separated by spaces
@@ -42,6 +42,34 @@ type effect struct {
 	hiddenReads  bool // may read tables that the statement does not name
 	writeNextval bool // a write to the relation may call nextval
 	constants    bool // may change one of ConstantSettings for the transaction
+}
+
+// txnUse is a set of the ways in which an object depends on the transaction that uses it.
+type txnUse uint8
+
+const (
+	usesTime        txnUse = 1 << iota // see Class.Timed
+	usesModes                          // see Class.ReadsModes
+	opensCursor                        // see Class.Opens
+	exportsSnapshot                    // see Class.ExportsSnapshot
+)
+
+// addUses sets the fields of the class that stand for u.
+func (c *Class) addUses(u txnUse) {
+	c.Timed = c.Timed || u&usesTime != 0
+	c.ReadsModes = c.ReadsModes || u&usesModes != 0
+	c.Opens = c.Opens || u&opensCursor != 0
+	c.ExportsSnapshot = c.ExportsSnapshot || u&exportsSnapshot != 0
+}
+
+// uses is the reverse of addUses.
+func (c *Class) uses() (u txnUse) {
+	for i, has := range [...]bool{c.Timed, c.ReadsModes, c.Opens, c.ExportsSnapshot} {
+		if has {
+			u |= 1 << i
+		}
+	}
+	return u
 }
 
 // argRule marks the functions whose side effects depend on their arguments: set_config and
@@ -78,7 +106,7 @@ func (e effect) merge(o effect) effect {
 	e.currval = e.currval || o.currval
 	e.nextval = e.nextval || o.nextval
 	e.writeNextval = e.writeNextval || o.writeNextval
-	e.timed = e.timed || o.timed
+	e.uses |= o.uses
 	e.defaults = e.defaults || o.defaults
 	e.signals = e.signals || o.signals
 	e.userCode = e.userCode || o.userCode
@@ -129,6 +157,7 @@ func effectOverride(name string) (effect, bool) {
 var specialFunctions = newEffectTable(map[effect]string{
 	{reason: ReasonVolatile, nextval: true}: `nextval setval`,
 
+	{reason: ReasonVolatile, uses: exportsSnapshot}: `pg_export_snapshot`,
 	// These are marked STABLE, but assign a transaction ID.
 	{reason: ReasonVolatile}: `txid_current pg_current_xact_id`,
 
@@ -258,6 +287,11 @@ var nodeIndependentSettings = newEffectTable(map[effect]string{
 		transaction_isolation transform_null_equals wal_block_size wal_segment_size work_mem
 		xmlbinary xmloption`,
 })
+
+// isModeSetting reports whether one of nodeIndependentSettings shows a mode of the current transaction.
+func isModeSetting(name string) bool {
+	return name == "transaction_isolation" || name == "transaction_deferrable"
+}
 
 // builtinOperators are the operators of pg_catalog, which Classify trusts
 // without a Catalog.

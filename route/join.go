@@ -35,6 +35,8 @@ func Join(a, b Class) Class {
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
 		Begins:       b.LeavesTransactionOpen() || a.LeavesTransactionOpen() && (b.Chain || b.Kind != Commit && b.Kind != Rollback),
 
+		ReadsModes:       a.ReadsModes || b.ReadsModes,
+		ExportsSnapshot:  a.ExportsSnapshot || b.ExportsSnapshot,
 		SetsComputedName: a.SetsComputedName || b.SetsComputedName,
 		Resets:           unionOfResets(a.Resets, b.Resets),
 

@@ -317,7 +317,7 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	if e.scopedPin != PinNone {
 		w.addScopedPins(e.scopedPin, e.schemas)
 	}
-	w.class.Timed = w.class.Timed || e.timed
+	w.class.addUses(e.uses)
 	if e.prepared {
 		w.class.Prepared = PreparedAny
 	}

@@ -205,6 +205,7 @@ func isCustomSetting(name string) bool {
 // setting must be read on the leader.
 func (w *sqlClassifier) recordSettingRead(name string) bool {
 	if !isCustomSetting(name) {
+		w.class.ReadsModes = w.class.ReadsModes || isModeSetting(name)
 		return nodeIndependentSettings[name].reason == ReasonRead
 	}
 	w.class.Reads = w.mergeSettings(w.class.Reads, name)

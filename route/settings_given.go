@@ -1,6 +1,7 @@
 package route
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -43,4 +44,27 @@ func SetsOnlyGivenValues(sql []byte) bool {
 		afterAs = t.Word == lex.WAs
 	}
 	return true
+}
+
+// LocalSettingsSetBy returns the names of the settings that the calls of set_config in a query change. It reports false unless each
+// call has a literal name and ends in TRUE, and SHOW can return the setting's value.
+func LocalSettingsSetBy(sql []byte) (names []string, ok bool) {
+	if bytes.IndexByte(sql, '\\') >= 0 { // where a literal ends depends on a setting
+		return nil, false
+	}
+	r := codeAnalyzer{found: &codeAnalysis{budget: new(budget)}, src: sql}
+	if r.tokens, ok = tokenize(sql, true, r.found.budget); !ok {
+		return nil, false
+	}
+	for i := range r.tokens {
+		if r.tokenKind(i+1) != lex.TOpen || r.identifierAt(i) != "set_config" {
+			continue
+		}
+		name, restorable := settingsChangedBy(r.firstArgumentLiteral(i + 1))
+		if !restorable || strings.Contains(name, " ") || strings.HasPrefix(name, "transaction_") || !r.lastArgumentIsTrue(i+1) || r.found.budget.exceeded() {
+			return nil, false
+		}
+		names = append(names, name)
+	}
+	return names, len(names) > 0
 }

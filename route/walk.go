@@ -214,7 +214,7 @@ func (w *sqlClassifier) readOperator() {
 	w.class.UserCode = w.class.UserCode || e.userCode || !known
 	w.class.Lasting = w.class.Lasting || e.lasting
 	w.callsUserCode = w.callsUserCode || e.userCode || !known
-	w.class.Timed = w.class.Timed || e.timed
+	w.class.addUses(e.uses)
 	w.class.Constants = w.class.Constants || e.constants || includesConstantSetting(e.sets)
 	w.class.Reads = w.mergeSettings(w.class.Reads, e.reads)
 	if e.hiddenReads {
@@ -363,6 +363,7 @@ func (w *sqlClassifier) isNodeIndependentSetting(name []byte) bool {
 		w.name[i] = lex.Lower[c]
 	}
 	if _, ok := nodeIndependentSettings[string(w.name[:len(name)])]; ok {
+		w.class.ReadsModes = w.class.ReadsModes || isModeSetting(string(w.name[:len(name)]))
 		return true
 	}
 	return w.recordSettingRead(string(w.name[:len(name)]))

@@ -92,7 +92,7 @@ func (s *session) canEndWithoutLosingWrite() bool {
 	// If the commands that apply the settings fail, the batch is skipped and must be sent again.
 	awaitsSettings := slices.ContainsFunc(c.steps[c.nextPending:], func(st step) bool { return st.syncsSettings() })
 	sent := c.sentToServer && len(s.serverOut) == 0 && c.input != inputCopy && !awaitsSettings
-	return (sent || !s.mayHaveCommitted(&c.class)) && !s.laterInputMayWrite()
+	return (sent || !s.txn.MayHaveCommitted(&c.class)) && !s.laterInputMayWrite()
 }
 
 // laterInputMayWrite reports whether a client that is gone has sent anything after the current batch
@@ -140,7 +140,7 @@ func (s *session) messageMayWrite(typ byte, body []byte) bool {
 		class, ok := s.classifyUnreadMessage(typ, body)
 		return ok && !isReadKind(class.Kind)
 	case wire.Execute:
-		return s.unexecutedBinds != nil
+		return s.txn.UnexecutedClass() != nil
 	case wire.Describe, wire.Close, wire.Flush, wire.Sync: // a Sync commits what the current batch has written
 		return s.cycle.awaitingSync && !isReadKind(s.cycle.class.Kind)
 	}
@@ -167,7 +167,7 @@ func (s *session) writeToClient(data []byte) error {
 }
 
 // batchMayCommit reports whether the running batch may commit even if no client reads its response.
-func (s *session) batchMayCommit() bool { return s.onLeader && s.mayHaveCommitted(&s.cycle.class) }
+func (s *session) batchMayCommit() bool { return s.onLeader && s.txn.MayHaveCommitted(&s.cycle.class) }
 
 // cancelAbandonedQuery cancels the running statement of a client that has disconnected, unless the
 // statement may commit.

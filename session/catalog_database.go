@@ -16,10 +16,12 @@ type database struct {
 	*definitions.Database
 	statements  statementRegistry
 	customReads customSettingReads
+	snapshots   exportedSnapshots
 	users       map[string]*userState // guarded by Server.mu
 
 	firstLoginAt         time.Time    // when the first client logged in to the database
 	batchesBeforeCatalog atomic.Int64 // batches received before the first catalog was loaded
+	possibleConflictAt   atomic.Int64 // the topology.Instant of the last txn.PossibleConflict, or 0
 }
 
 // userState is the state that the sessions of one role in a database share.

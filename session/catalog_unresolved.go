@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -53,7 +54,7 @@ const resolveTimeout = 5 * time.Second
 func (s *session) catalogReloadMayClassify(c *route.Class) bool {
 	d := s.db
 	switch {
-	case s.ranDDL: // the catalog is reloaded after the transaction
+	case s.txn.MayHave(txn.DDL): // the catalog is reloaded after the transaction
 		return true
 	// A catalog load may be in progress, or the statement's relations may be being looked up.
 	case d.Catalog() == nil, !c.Unknown():
@@ -87,7 +88,7 @@ func (s *session) settingsToQueryNow(sets string) string {
 // waiting for the next catalog.
 func (s *session) saveUnclassifiedStatements() {
 	c := &s.cycle
-	failed := c.failedWithoutEffect() && !c.class.Multi && s.txnStatus == wire.Idle
+	failed := c.failedWithoutEffect() && !c.class.Multi && !s.txn.IsOnServer()
 	if c.hasBind && (!failed || s.isPinnedByNextval(&c.class)) { // the effect of nextval survives a failure
 		if s.unresolved == nil {
 			s.unresolved = &unclassifiedStatements{texts: make(map[string]unclassifiedStatementInfo)}
@@ -101,7 +102,7 @@ func (s *session) saveUnclassifiedStatements() {
 		s.unresolved.catalogLoad, s.unresolved.addedInTxn = max(s.unresolved.catalogLoad, c.resolvingLoad), s.unresolved.addedInTxn || len(c.unresolved) > 0
 	}
 	u := s.unresolved
-	if u == nil || !u.addedInTxn || s.txnStatus != wire.Idle {
+	if u == nil || !u.addedInTxn || s.txn.IsOnServer() {
 		return
 	}
 	u.catalogLoad, u.addedInTxn = max(u.catalogLoad, s.db.AddWaiter(s)), false

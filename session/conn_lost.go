@@ -44,7 +44,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 // handleConnLossAfterResponse handles a connection that was lost after the whole response had been
 // forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
-	s.txnStatus = s.cycle.readyStatus
+	s.txn.FinishBatch(s.cycle.readyStatus, s.cycle.failed)
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
 	s.releaseServerWriteBuffer()
@@ -62,8 +62,8 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	c := &s.cycle
 	clientErr := newConnLossClientError(l.cause, c.fatalErr)
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
-	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
-	timedOut := errors.Is(l.cause, errQueryTimeout)
+	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.txn.MayHaveCommitted(&c.class)
+	timedOut := errors.Is(l.cause, errQueryTimeout) || errors.Is(l.cause, errTransactionTimeout)
 	if l.endsSession && c.fatalErr != nil && c.class.Kind != route.Commit && !c.class.Multi {
 		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
 	}
@@ -89,8 +89,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 		s.invalidateCatalogAfterDDL()
 	}
 	midMessage := c.serverBytesLeft > 0
-	inTransaction := s.txnStatus != wire.Idle && !endsTxn
-	if !timedOut { // a query timeout has already been logged
+	if !timedOut { // a timeout has already been logged
 		s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
 			"cause", l.cause, "told", clientErr.Code)
 	}
@@ -114,22 +113,11 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 		clientErr.Severity = "FATAL"
 		return clientErr
 	}
-	s.txnLost = inTransaction
-	status := byte(wire.Idle)
-	if s.txnLost {
-		status = wire.Failed
+	if endsTxn && s.txn.IsOnServer() {
+		s.txn.End()
 	}
-	return s.sendErrorAndReadyForQuery(clientErr, status)
-}
-
-// mayHaveCommitted reports whether a statement of this class may have committed its own changes or
-// the open transaction.
-func (t *txnState) mayHaveCommitted(class *route.Class) bool {
-	if t.txnStatus == wire.Idle {
-		return !isReadKind(class.Kind) && class.Kind != route.Begin
-	}
-	return class.Kind == route.Commit || class.Multi ||
-		class.Kind == route.Write && class.Reason == route.ReasonTransaction
+	s.txn.Lose(nil)
+	return s.sendErrorAndReadyForQuery(clientErr)
 }
 
 // newConnLossClientError returns the error to send to a client whose server connection was lost with the
@@ -147,6 +135,9 @@ func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 		return &e
 	case errors.Is(cause, errQueryTimeout):
 		e := *errQueryTimeout
+		return &e
+	case errors.Is(cause, errTransactionTimeout):
+		e := *errTransactionTimeout
 		return &e
 	case errors.Is(cause, errLeaderChanged):
 		e := leaderChangedError

@@ -4,7 +4,6 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // Server session state that cannot move to another connection (LISTEN, temporary tables, session
@@ -55,7 +54,7 @@ func (s *session) pinConnForSessionState(class *route.Class) {
 		s.dirtySettings = route.AnySetting
 		s.setPinReasons(s.pins | route.PinSetting)
 	}
-	if s.cycle.failedWithoutEffect() && !class.Multi && s.txnStatus == wire.Idle {
+	if s.cycle.failedWithoutEffect() && !class.Multi && !s.txn.IsOnServer() {
 		// An advisory lock survives a failed statement. So does a library, for which markConnIfStateLasts
 		// has marked the connection unless the pin is scoped.
 		pin &= checkablePins | class.ScopedPin&lastingPins
@@ -182,22 +181,6 @@ func (s *session) refreshPinReasonsFromServer() error {
 	}
 	s.setPinReasons(pins)
 	return nil
-}
-
-// recordUnexecutedPortals remembers the classification of portals that were bound but not executed,
-// if executing them would change session state. A later batch of the transaction may execute these
-// portals, and then inherits that classification.
-func (s *session) recordUnexecutedPortals(class *route.Class) {
-	s.commandInPortal = s.txnStatus != wire.Idle && !s.onLeader && (s.commandInPortal || s.leavesCommandInPortal())
-	switch {
-	case s.txnStatus == wire.Idle:
-		s.unexecutedBinds = nil // portals end with their transaction
-	case s.cycle.unexecutedPortals > 0 && (class.Reset != route.ResetNone || class.Frees != route.PinNone || class.Defaults || class.Local):
-		if s.unexecutedBinds == nil {
-			s.unexecutedBinds = new(batch)
-		}
-		s.unexecutedBinds.mergeClass(*class)
-	}
 }
 
 // recordDeallocateOrDiscard updates the session after a batch that ran DEALLOCATE or DISCARD. A rollback does

@@ -3,6 +3,7 @@ package session
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
@@ -15,7 +16,7 @@ import (
 // settings count only if they affect constants, because row security sets others in every transaction.
 func (s *session) mayHaveUnrecordedSettings() bool {
 	class := &s.cycle.class
-	return s.changedConstants || class.Constants || s.dirtySettings != "" || class.Sets != "" || s.currentParseSettings() != s.settings.AtParse
+	return s.txn.MayHave(txn.Constants) || class.Constants || s.dirtySettings != "" || class.Sets != "" || s.currentParseSettings() != s.settings.AtParse
 }
 
 // recordPlans records that the session is about to run user-defined code on its server connection.

@@ -72,7 +72,7 @@ func (s *session) inTxnInStatementMode() bool {
 // disconnected between requests, and releases it (compare PgBouncer's server_reset_query). A
 // connection with state that DISCARD ALL does not remove is discarded.
 func (s *session) resetAndReleaseConn() {
-	if s.serverConn == nil || s.poolMode != ModeSession || s.txnStatus != wire.Idle {
+	if s.serverConn == nil || s.poolMode != ModeSession || s.txn.IsOnServer() {
 		return
 	}
 	s.releaseAssignedBackend() // if the connection stayed reserved for this client, no waiting session could get it

@@ -2,8 +2,8 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // User-defined code can change the server session in ways that the proxy cannot detect, and
@@ -38,10 +38,10 @@ func (s *session) recordSessionAsConnUser() (reset bool) {
 // markConnRanUserCode records on the session's server connection that the current batch may run
 // user-defined code, if that is the case.
 func (s *session) markConnRanUserCode() {
-	if s.cycle.class.RunsUserCode() || s.ranDDL || s.db.Catalog() == nil {
+	if s.cycle.class.RunsUserCode() || s.txn.MayHave(txn.DDL) || s.db.Catalog() == nil {
 		s.serverConn.RanUserCode = true
 		s.recordPlans(s.mayHaveUnrecordedSettings())
-	} else if s.txnStatus != wire.Idle && s.serverConn.RanUserCode && s.mayHaveUnrecordedSettings() {
+	} else if s.txn.IsOnServer() && s.serverConn.RanUserCode && s.mayHaveUnrecordedSettings() {
 		s.recordPlans(true) // a deferred trigger or a cursor may still run
 	}
 	s.markConnIfStateLasts(&s.cycle.class)
@@ -60,7 +60,7 @@ func (s *session) markConnIfStateLasts(class *route.Class) {
 
 // mayRunUnknownCode reports whether statements of this class may run code that the catalog does not describe.
 func (s *session) mayRunUnknownCode(class *route.Class) bool {
-	return class.Unknown() || mayEvaluateExpressions(class) && (s.db.Catalog() == nil || s.db.Catalog().ID() != s.catalogID)
+	return class.Unknown() || txn.MayEvaluateExpressions(class) && (s.db.Catalog() == nil || s.db.Catalog().ID() != s.catalogID)
 }
 
 // lastingPins are the pins whose state outlasts a reset.

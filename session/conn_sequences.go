@@ -33,13 +33,13 @@ func (s *session) sequenceResetSQL(b *batch) []string {
 	class := &s.cycle.class
 	switch {
 	case !s.onLeader:
-	case s.txnStatus == wire.Failed:
+	case s.txn.ServerStatus() == wire.Failed:
 		if mayUseSequences(class) && class.Multi && !s.hasOtherSessionsSequenceState() { // the batch may call nextval after a ROLLBACK
 			s.claimSequenceState()
 		}
 	case mayUseSequences(class) || !b.complete:
 		return s.takeOverSequenceState(class)
-	case s.txnStatus == wire.Idle && (class.Kind == route.Begin || class.Kind == route.BeginReadOnly || class.Multi):
+	case !s.txn.IsOnServer() && (class.Kind == route.Begin || class.Kind == route.BeginReadOnly || class.Multi):
 		return s.clearSequenceStateBeforeTxn()
 	}
 	return nil
@@ -64,7 +64,7 @@ func (s *session) takeOverSequenceState(class *route.Class) []string {
 	foreign := s.hasOtherSessionsSequenceState()
 	s.claimSequenceState()
 	switch {
-	case !class.Currval || class.Multi || s.txnStatus != idleStatus || s.user.usesCurrval.Load():
+	case !class.Currval || class.Multi || s.txn.IsOnServer() || s.user.usesCurrval.Load():
 	case class.ScopedPin&route.PinSequence != route.PinNone:
 		s.addScopedPins(route.PinSequence, class.PinSchemas)
 	default:

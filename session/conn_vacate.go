@@ -17,7 +17,7 @@ const maxVacatedDatabases = 16
 
 // vacateDatabases closes the pooled connections that would make a statement of the batch fail.
 func (s *session) vacateDatabases(b *batch) error {
-	if s.txnStatus == wire.Failed {
+	if s.txn.ServerStatus() == wire.Failed {
 		return nil
 	}
 	// The batch's class has only the first name. But it includes a statement that is prepared now and executed

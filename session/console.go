@@ -126,8 +126,7 @@ func (s *session) skipConsoleMessage(size int) error {
 }
 
 // handleConsoleMessage returns the response to one message. The extended protocol is rejected as in
-// PgBouncer's console: the client gets one error, and then no response until Sync. The field
-// s.txnLost is reused to record that the error has been sent.
+// PgBouncer's console: the client gets one error, and then no response until Sync.
 func (s *session) handleConsoleMessage(c *Console, typ byte, body []byte) (response []byte, err error) {
 	switch typ {
 	case wire.Terminate:
@@ -139,7 +138,7 @@ func (s *session) handleConsoleMessage(c *Console, typ byte, body []byte) (respo
 		}
 		return s.handleConsoleQuery(c, string(text)), nil
 	case wire.Sync:
-		s.txnLost = false
+		s.cycle.input = inputNormal
 		return wire.AppendReadyForQuery(nil, wire.Idle), nil
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close, wire.FunctionCall:
 		return s.rejectConsoleMessage(typ, errConsoleSimpleOnly), nil
@@ -157,10 +156,10 @@ func (s *session) rejectConsoleMessage(typ byte, reason *wire.Error) []byte {
 	case wire.Query, wire.FunctionCall:
 		return wire.AppendReadyForQuery(reason.Append(nil), wire.Idle)
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close:
-		if s.txnLost {
+		if s.cycle.input == inputSkip {
 			return nil
 		}
-		s.txnLost = true
+		s.cycle.input = inputSkip
 		return reason.Append(nil)
 	default:
 		return nil

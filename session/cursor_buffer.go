@@ -41,7 +41,7 @@ type bufferedCursor struct {
 // mayUseBufferedCursor reports whether the batch may declare or use a cursor whose rows are stored
 // in the proxy.
 func (s *session) mayUseBufferedCursor(b *batch) bool {
-	return (len(s.cursors) > 0 || b.class.Opens) && s.capture == nil
+	return (len(s.cursors) > 0 || b.class.Opens && b.class.Kind != route.Read) && s.capture == nil
 }
 
 // serveBufferedCursor responds to a batch that declares, describes, fetches from or closes a cursor
@@ -199,7 +199,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 // text and back.
 func (s *session) mayBufferCursor(b *batch) bool {
 	style, _ := s.reportedParam("datestyle")
-	return s.txnStatus == wire.Idle && s.serverConn == nil && !s.txnLost && s.txnLostErr == nil && s.poolMode == ModeTransaction && !s.readOnly &&
+	return !s.txn.IsOpen() && s.serverConn == nil && s.poolMode == ModeTransaction && !s.readOnly &&
 		s.sessionPolicy.Level != placement.LevelLeader && !s.sessionPolicy.Advise && !s.noCursorBuffering && b.shownVariables == nil &&
 		len(s.cursors) < maxCursors && strings.HasPrefix(style, "ISO")
 }
@@ -241,7 +241,7 @@ func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
 	s.clientOut.appendMessage(s.serverConn, appendResponse)
-	return s.sendReadyForQuery(wire.Idle)
+	return s.sendReadyForQuery()
 }
 
 // moveCursorToLeader recreates on the leader a cursor whose rows are stored in the proxy.

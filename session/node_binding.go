@@ -47,13 +47,13 @@ func (s *session) checkFollowerConn() error {
 	// A transaction that began on a standby stays read-only, so only a new one can write. Before its
 	// Sync has arrived, a batch may still begin one.
 	class := &s.cycle.class
-	mayBeginWrite := s.cycle.awaitingSync || !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && s.txnStatus == wire.Idle)
+	mayBeginWrite := s.cycle.awaitingSync || !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && !s.txn.IsOnServer())
 	if mayBeginWrite && !s.isPromoted() {
 		if err := s.refreshStandbyStatus(); err != nil {
 			return err
 		}
 	}
-	if s.isPromoted() && (s.readOnly || mayBeginWrite || s.txnStatus == wire.Idle) {
+	if s.isPromoted() && (s.readOnly || mayBeginWrite || !s.txn.IsOnServer()) {
 		return &connLostError{cause: errFollowerPromoted}
 	}
 	return nil
@@ -88,7 +88,7 @@ func (s *session) recordStandbyStatus(value string) {
 // transaction and write. DISCARD ALL must be the first statement of its transaction.
 func (s *session) needsReadOnlyGuard() bool {
 	c := &s.cycle
-	return s.readOnly && s.txnStatus == wire.Idle && !c.sentToServer && c.class.Reset != route.ResetDiscardAll &&
+	return s.readOnly && !s.txn.IsOnServer() && !c.sentToServer && c.class.Reset != route.ResetDiscardAll &&
 		(c.awaitingSync || !isReadKind(c.class.Kind) && (c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly))
 }
 

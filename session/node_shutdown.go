@@ -28,7 +28,7 @@ func (ls *loopState) closeIdleConnsToNode(node int) {
 		switch {
 		case x.serverConn == nil && x.waitsForFormerLeader():
 			x.waker().Wake()
-		case x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil && !x.isBusy() && x.txnStatus == wire.Idle:
+		case x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil && !x.isBusy() && !x.txn.IsOpen():
 			x.interruptConn(errServerShuttingDown)
 		}
 	}

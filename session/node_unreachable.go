@@ -9,7 +9,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // A node is unreachable if it does not respond even to a ping (topology.Node.Unreachable), which a
@@ -34,7 +33,7 @@ func (s *session) shouldAbandonServerConn(v *topology.View, now topology.Instant
 	case o.Silence == 0:
 		return false
 	case s.onLeader: // an idle pinned session waits for nothing, and would lose its state
-		return (s.isBusy() || s.txnStatus != wire.Idle) && hasLasted(n.Unreachable, o.leaderSilenceLimit())
+		return (s.isBusy() || s.txn.IsOpen()) && hasLasted(n.Unreachable, o.leaderSilenceLimit())
 	case n.Unreachable != 0 && s.canRetryReadElsewhere(v) && hasLasted(n.Unreachable, now.Since(n.Unreachable)):
 		return true
 	default:

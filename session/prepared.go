@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -48,7 +49,7 @@ type step struct {
 	query *querystats.Entry // statistics entry for the statement that a Query or Bind runs
 	// the portal of a Bind, Execute or Close; set while the transaction is being recorded for
 	// replay on another server
-	portal *portal
+	portal *txn.Portal
 
 	errorOverride []byte // ErrorResponse to send to the client in place of the server's
 }
@@ -150,7 +151,8 @@ type statement struct {
 	unusualFingerprint atomic.Pointer[route.Fingerprint] // the statement's fingerprint if it was parsed under non-default syntax settings; otherwise nil
 }
 
-func (st *statement) text() []byte { return st.body[:st.textLen] }
+// SQL implements txn.Statement.
+func (st *statement) SQL() []byte { return st.body[:st.textLen] }
 
 // parameterTypes returns the encoded list of parameter types from the statement's Parse message.
 func (st *statement) parameterTypes() []byte { return st.body[min(st.textLen+1, len(st.body)):] }
@@ -170,9 +172,9 @@ func (st *statement) classifyWithCatalog(c *route.Catalog) *cachedClass {
 		return k
 	}
 	k := &cachedClass{catalogID: c.ID()}
-	k.class, k.fingerprint = identify(st.text(), true, c)
+	k.class, k.fingerprint = identify(st.SQL(), true, c)
 	c.ApplyParameterTypes(&k.class, st.parameterTypes())
-	k.isSimpleRead = route.Mere(st.text(), &k.class) && !st.isProxyExplain()
+	k.isSimpleRead = route.Mere(st.SQL(), &k.class) && !st.isProxyExplain()
 	st.class.Store(k)
 	return k
 }
@@ -252,8 +254,8 @@ func newUnnamedStatement(parseContext string, body []byte) *statement {
 func newNamedStatement(parseContext string, settings *backend.Settings, body *storedBody, ddlCount uint64) *statement {
 	st := newStatement(parseContext, body.bytes)
 	st.name, st.settings, st.stored, st.ddlCount = statementName(st.id), settings, body, ddlCount
-	st.analyzed = route.IsAnalyzedAtParse(st.text())
-	st.hasConstants = settings != nil && dependsOnConstantSettings(st.text())
+	st.analyzed = route.IsAnalyzedAtParse(st.SQL())
+	st.hasConstants = settings != nil && dependsOnConstantSettings(st.SQL())
 	return st
 }
 
@@ -266,7 +268,7 @@ func newStatement(parseContext string, body []byte) *statement {
 // parse the same text repeatedly. In that case the previous struct is reused with a new ID.
 func (s *session) reuseOrCreateUnnamedStatement(parseContext string, body []byte) *statement {
 	st := s.unnamed
-	if st == nil || s.txnStatus != wire.Idle || len(s.cycle.steps) > 0 || st.parseContext != parseContext || !bytes.Equal(st.body, body) {
+	if st == nil || s.txn.IsOpen() || len(s.cycle.steps) > 0 || st.parseContext != parseContext || !bytes.Equal(st.body, body) {
 		st = newUnnamedStatement(parseContext, body) // pending messages or portals may still refer to the old statement
 	} else {
 		st.id = lastStatementID.Add(1)

@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -86,7 +87,7 @@ func (s *session) statementForNewPath(st *statement) *statement {
 
 // mayHaveTempObjects reports whether the session may have temporary objects.
 func (s *session) mayHaveTempObjects() bool {
-	return s.createdTempObjects || s.pins&route.PinTemporary != 0
+	return s.txn.MayHave(txn.TempObjects) || s.pins&route.PinTemporary != 0
 }
 
 // mayAffectLaterParsing reports whether a statement of this class may change how later statements of

@@ -25,9 +25,9 @@ const missingStatementName = statementPrefix + "0"
 // Rails recognize it by the routine name, and prepare the statement again.
 var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// bodyForReparse returns the body of a Parse that gives the statement the parameter types of its first one,
+// ParseBody returns the body of a Parse that gives the statement the parameter types of its first one,
 // on a connection to the given database.
-func (st *statement) bodyForReparse(database uint32) []byte {
+func (st *statement) ParseBody(database uint32) []byte {
 	types := st.inferredTypes.Load()
 	if types == nil || *types == string(st.parameterTypes()) {
 		return st.body
@@ -35,10 +35,10 @@ func (st *statement) bodyForReparse(database uint32) []byte {
 	if st.isFromOtherDatabase(database) {
 		return st.portableBody()
 	}
-	return append(append(slices.Clip(st.text()), 0), *types...)
+	return append(append(slices.Clip(st.SQL()), 0), *types...)
 }
 
-// portableBody is like bodyForReparse, but leaves user-defined types for the server to infer again. Their
+// portableBody is like ParseBody, but leaves user-defined types for the server to infer again. Their
 // OIDs differ in a database that has replaced the one of the first Parse.
 func (st *statement) portableBody() []byte {
 	if types := st.inferredTypes.Load(); types != nil {
@@ -145,7 +145,7 @@ func (st *step) recordsTypes() bool {
 func (s *session) recordTypes(st *step, msg []byte) (done bool) {
 	stmt, description := st.stmt, s.cycle.paramDescription
 	if stmt.unnamed && st.action != actionConsume {
-		if stmt.analyzed = route.IsAnalyzedAtParse(stmt.text()); !stmt.analyzed {
+		if stmt.analyzed = route.IsAnalyzedAtParse(stmt.SQL()); !stmt.analyzed {
 			return true
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -76,7 +77,7 @@ func maySetConstantSetting(class *route.Class) bool {
 func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *statement, followsSet bool) {
 	c, key, settings := &s.cycle, s.statementSharingKey(), s.currentParseSettings()
 	followsExecute := c.hasExecute || c.hasQueuedExecute()
-	mayDiffer := s.hasLocalSettings || settings != s.settings.AtParse || followsExecute && (maySetConstantSetting(&b.class) || maySetConstantSetting(&c.class))
+	mayDiffer := s.txn.MayHave(txn.LocalSettings) || settings != s.settings.AtParse || followsExecute && (maySetConstantSetting(&b.class) || maySetConstantSetting(&c.class))
 	followsSet = mayDiffer && (dependsOnConstantSettings(text) || !isASCII(text)) ||
 		followsExecute && (namesSetting(&b.class, "client_encoding") || namesSetting(&c.class, "client_encoding"))
 	if followsSet || key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
@@ -166,7 +167,7 @@ func (s *clientSettings) hasOtherConstantSettings(stmt *statement) bool {
 // copy of stmt other constants than its first Parse did. Any Bind or Describe can, because a server
 // analyzes a statement again after an invalidation, such as by ANALYZE.
 func (s *session) mayAnalyzeWithOtherSettings(stmt *statement) bool {
-	return stmt.hasConstants && (s.changedConstants || s.cycle.class.Constants && s.cycle.hasQueuedExecute() || s.hasOtherConstantSettings(stmt))
+	return stmt.hasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.hasQueuedExecute() || s.hasOtherConstantSettings(stmt))
 }
 
 // hasQueuedExecute reports whether a statement of the client may run ahead of the next message to be queued.
@@ -187,7 +188,7 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 	}
 	// The encoding is that of the text, and of the result's column names.
 	changed := s.hasChangedSince(stmt, "client_encoding") || followsExecute && namesSetting(class, "client_encoding")
-	if stmt.analyzed && changed || !stmt.ascii && (changed || s.changedConstants || followsExecute && maySetConstantSetting(class)) {
+	if stmt.analyzed && changed || !stmt.ascii && (changed || s.txn.MayHave(txn.Constants) || followsExecute && maySetConstantSetting(class)) {
 		add("client_encoding")
 	}
 	if !stmt.analyzed { // the query that restores settings would take a snapshot, so it must be really needed
@@ -205,7 +206,7 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 	if s.cycle.restoresRole {
 		add("role")
 	}
-	if restore == nil || !s.hasLocalSettings && !(followsExecute && maySetLocalSettings(class)) {
+	if restore == nil || !s.txn.MayHave(txn.LocalSettings) && !(followsExecute && txn.MaySetLocalSettings(class)) {
 		return restore, nil
 	}
 	if path := *cmp.Or(stmt.localPath, &s.searchPath); len(path) <= maxComparedPath {
@@ -222,7 +223,7 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 		s.queueOpenPortal(setting.SwapQuery(restore, onlyIf))
 		s.queueFetch(len(restore), step{})
 	}
-	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.bodyForReparse(s.serverConn.DatabaseOID))
+	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.ParseBody(s.serverConn.DatabaseOID))
 	s.cycle.trackInternalMessage(st)
 	if onConn := &s.serverConn.Statements; onConn.Own == nil {
 		s.queueResultTypeCheck(name, st.stmt)
@@ -243,14 +244,14 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 //   - The session's role has changed. If the current role lacks USAGE on a schema, the original role is tried.
 func (s *session) prepareFirstStatement() error {
 	c := &s.cycle
-	if s.txnStatus == wire.Failed || c.nextUnsent == len(c.steps) || s.serverConn.Statements.Own != nil {
+	if s.txn.ServerStatus() == wire.Failed || c.nextUnsent == len(c.steps) || s.serverConn.Statements.Own != nil {
 		return nil
 	}
 	st := &c.steps[c.nextUnsent]
 	if st.typ != wire.Bind && st.typ != wire.Describe || st.stmt == nil || !s.hasChangedSince(st.stmt, setting.ParserSettings...) {
 		return nil
 	}
-	if !s.hasOtherRole(st.stmt) && (s.txnStatus != wire.Idle || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.stmt, st.name) {
+	if !s.hasOtherRole(st.stmt) && (s.txn.IsOnServer() || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.stmt, st.name) {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
@@ -293,7 +294,7 @@ func (c *cycle) failedWith(code string) bool {
 // anything is prepared, the internal queries in preQueries run first. It returns the queries that
 // have not run.
 func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]string, error) {
-	if s.txnStatus != wire.Idle || b.complete && !s.cycle.class.Multi {
+	if s.txn.IsOnServer() || b.complete && !s.cycle.class.Multi {
 		return preQueries, nil
 	}
 	c, connStmts := &s.cycle, &s.serverConn.Statements

@@ -25,7 +25,7 @@ import (
 // does. It makes those statements available on the connection under the client's names. It must run
 // before the batch's messages are translated for the server.
 func (s *session) prepareStatementsReferencedInSQL() error {
-	if s.cycle.class.Prepared == route.PreparedNone || s.txnStatus == wire.Failed {
+	if s.cycle.class.Prepared == route.PreparedNone || s.txn.ServerStatus() == wire.Failed {
 		return nil
 	}
 	class := s.cycle.class // a copy, because internal queries replace s.cycle
@@ -152,7 +152,7 @@ func (s *session) useClientStatementNames() error {
 		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.queueSync) })
 		for name, stmt := range s.statements {
 			// in a transaction, one failed Parse makes the later ones fail
-			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txnStatus == wire.InTx || s.hasOtherRole(stmt)) {
+			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.hasOtherRole(stmt)) {
 				err = s.prepareUnderEitherRole(stmt, func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
 			}
 		}
@@ -164,12 +164,12 @@ func (s *session) useClientStatementNames() error {
 // transaction it uses a savepoint, so that an error does not abort the client's transaction.
 func (s *session) queryIgnoringErrors(queue func()) error {
 	s.ensureServerWriteBuffer()
-	if s.txnStatus == wire.InTx {
+	if s.txn.ServerStatus() == wire.InTx {
 		s.queueQuery("SAVEPOINT lsnproxy_names")
 	}
 	queue()
 	s.queueSync()
-	if err := s.awaitInternalResponses(); err != nil || s.txnStatus != wire.InTx {
+	if err := s.awaitInternalResponses(); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
 	}
 	if s.cycle.internalStatus == wire.Failed {

@@ -231,8 +231,8 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 	case wire.Execute:
 		b.needsServer, s.cycle.hasExecute = true, true
 		s.cycle.unexecutedPortals--
-		if s.unexecutedBinds != nil {
-			b.mergeClass(s.unexecutedBinds.class)
+		if class := s.txn.UnexecutedClass(); class != nil {
+			b.mergeClass(*class)
 		}
 		if s.portalPurposes != nil {
 			portal, _, _ := wire.CString(wire.Body(msg))
@@ -281,7 +281,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		other.standardStrings = !other.standardStrings
 		b.mergeClass(st.stmt.classifyForReading(s.db.CatalogOrBuiltin(), other).class)
 	}
-	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txnLost || s.txnStatus == wire.Failed || !s.hasServerAcceptedParse(st.stmt) || !s.mustWaitForLeaderConn()
+	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txn.IsLost() || s.txn.Status() == wire.Failed || !s.hasServerAcceptedParse(st.stmt) || !s.mustWaitForLeaderConn()
 	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), false
 	return nil
 }

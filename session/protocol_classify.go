@@ -3,6 +3,7 @@ package session
 import (
 	"bytes"
 
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -103,8 +104,8 @@ func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *
 	if k := cache.Load(); k != nil && k.catalogID == c.ID() && k.reading == reading {
 		return k
 	}
-	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.text()))}
-	if text, ok := reading.maskForCatalog(st.text()); ok {
+	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.SQL()))}
+	if text, ok := reading.maskForCatalog(st.SQL()); ok {
 		k.scanned = true
 		k.class, _ = identify(text, reading.standardStrings, c)
 	}
@@ -140,7 +141,7 @@ func (s *session) classifyStatementWithHint(st *statement) (route.Class, *variab
 		c.Footprint = route.Footprint{}
 	}
 	if scanned {
-		s.adjustClassForSessionState(&c, st.text(), names)
+		s.adjustClassForSessionState(&c, st.SQL(), names)
 	}
 	return c, hint
 }
@@ -164,7 +165,7 @@ const standardStringsSetting = "standard_conforming_strings"
 func (s *session) mayHaveBeenReadDifferently(st *statement) bool {
 	changed := (st.unusualFingerprint.Load() == nil) != (s.syntax == defaultSyntax) ||
 		st.settings != s.settings.AtParse && s.parsedWithStandardStrings(st) != s.syntax.standardStrings
-	return changed && bytes.IndexByte(st.text(), '\\') >= 0
+	return changed && bytes.IndexByte(st.SQL(), '\\') >= 0
 }
 
 // adjustClassForSessionState extends the classification c with effects that depend on the session, such as
@@ -211,11 +212,6 @@ func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, n
 // lacksRelationInfo reports whether the catalog may lack the triggers and views of the relations
 // that a statement uses.
 func (s *session) lacksRelationInfo(c *route.Class) bool {
-	return mayEvaluateExpressions(c) &&
-		(c.Kind == route.Write && (c.Unseen != "" || s.db.Catalog() == nil) || s.ranDDL && (c.Kind == route.Write || c.Kind == route.Read))
-}
-
-// mayEvaluateExpressions reports whether statements of this class have a place for a function call.
-func mayEvaluateExpressions(c *route.Class) bool {
-	return !c.Bare && c.Reason != route.ReasonTransaction && c.Reason != route.ReasonSavepoint && c.Reason != route.ReasonSetting
+	return txn.MayEvaluateExpressions(c) &&
+		(c.Kind == route.Write && (c.Unseen != "" || s.db.Catalog() == nil) || s.txn.MayHave(txn.DDL) && (c.Kind == route.Write || c.Kind == route.Read))
 }

@@ -93,7 +93,7 @@ type cycleOutcome struct {
 	fatalErr            *wire.Error // the FATAL error that the server sent, if any
 	hasFailedStep       bool        // a message of the batch has failed, and the client gets its error
 	textRejected        bool        // the error of the failed message may mean that the statement is not valid SQL
-	failedAfterSnapshot bool        // see followsSnapshot
+	failedAfterSnapshot bool        // see txn.FollowsSnapshot
 	failedStep          int         // index in cycle.steps of the message that failed
 	sawCommit           bool        // a statement of the client had the command tag COMMIT
 	sawRollback         bool        // likewise ROLLBACK, which is also the tag of ROLLBACK TO SAVEPOINT
@@ -215,10 +215,10 @@ func (c *cycle) trackInternalMessage(st step) {
 // Parse for each statement that must first be prepared on conn.
 func (s *session) queueUnsentMessages(conn *backend.Conn, preQueries []string) {
 	c := &s.cycle
-	if (s.onLeader || s.txnStatus != wire.Idle) && s.srv.options().SyncCommits {
+	if (s.onLeader || s.txn.IsOnServer()) && s.srv.options().SyncCommits {
 		s.scanForSuppressedWarnings()
 	}
-	needsSentinel := s.batchMayDeallocate() && s.txnStatus != wire.Failed && c.input != inputSkip
+	needsSentinel := s.batchMayDeallocate() && s.txn.ServerStatus() != wire.Failed && c.input != inputSkip
 	if s.pendingSettings == nil && len(preQueries) == 0 && !c.needsClientNames && !needsSentinel && !s.needsReadOnlyGuard() && s.canForwardUnchanged(conn) {
 		first, last := &c.steps[c.nextUnsent], &c.steps[len(c.steps)-1]
 		s.serverOut = append(s.serverOut, s.clientIn.Bytes()[first.off:last.off+last.size]...)
@@ -337,7 +337,7 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 		st.setsUnnamed, st.unnamedID = true, st.stmt.id
 	case st.typ == wire.Parse && st.form == formDuplicateName:
 		_, body, _ := wire.CString(wire.Body(msg)) // the server analyzes the text before it checks the name (exec_parse_message)
-		if s.txnStatus == wire.Failed {
+		if s.txn.ServerStatus() == wire.Failed {
 			s.queueDuplicateParse(&st, body)
 			break
 		}
@@ -355,7 +355,7 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 		portal, rest, _ := wire.CString(wire.Body(msg))
 		_, rest, _ = wire.CString(rest)
 		s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, st.stmt.name, len(rest)), rest...)
-	case st.typ == wire.Describe && st.stmt != nil && s.txnStatus == wire.Failed && !s.isPreparedOnConn(st.stmt, st.name) && st.stmt.paramDescription.Load() != nil:
+	case st.typ == wire.Describe && st.stmt != nil && s.txn.ServerStatus() == wire.Failed && !s.isPreparedOnConn(st.stmt, st.name) && st.stmt.paramDescription.Load() != nil:
 		// In a failed transaction the server describes a statement that returns no rows
 		// (exec_describe_statement_message), but cannot prepare it. So the proxy responds.
 		st.action = actionRespond
@@ -436,7 +436,7 @@ func (c *cycle) hasPendingLongParse() bool {
 func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name string) {
 	switch {
 	case stmt.unnamed && s.expectedUnnamedStatementID() != stmt.id:
-		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.bodyForReparse(conn.DatabaseOID))
+		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.ParseBody(conn.DatabaseOID))
 		s.cycle.trackInternalMessage(step{typ: wire.Parse, stmt: stmt, setsUnnamed: true, unnamedID: stmt.id})
 		s.queueResultTypeCheck("", stmt)
 	case !stmt.unnamed && !s.isPreparedOnConn(stmt, name):

@@ -81,12 +81,10 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 	return true, nil
 }
 
-// sendErrorAndReadyForQuery responds to the batch with an error from the proxy, followed by ReadyForQuery
-// with the given transaction status.
-func (s *session) sendErrorAndReadyForQuery(e *wire.Error, status byte) error {
-	if s.optimistic {
-		status = wire.Failed
-	}
+// sendErrorAndReadyForQuery responds to the batch with an error from the proxy, followed by ReadyForQuery.
+// An open transaction is failed afterwards; one on a server must already have failed there.
+func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
+	s.txn.Fail()
 	if s.serverConn == nil {
 		paramMessages := s.revertReportedParams()
 		s.clientOut.appendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
@@ -97,20 +95,17 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error, status byte) error {
 	}
 	s.cycle.skipToSyncIfErrorPrecedesQuery(s.cycle.nextPending)
 	if done, err := s.discardRestOfBatch(); err != nil || !done {
-		s.txnStatus = status
 		return err
 	}
-	if status == wire.Idle && s.cycle.class.LeavesTransactionOpen() && s.hasSentMoreInput() {
+	if !s.txn.IsOpen() && s.cycle.class.LeavesTransactionOpen() && s.hasSentMoreInput() {
 		return errInputAfterFailedBegin
 	}
-	return s.sendReadyForQuery(status)
+	return s.sendReadyForQuery()
 }
 
-// sendReadyForQuery records the transaction status and ends the response to a batch with
-// ReadyForQuery.
-func (s *session) sendReadyForQuery(status byte) error {
-	s.txnStatus = status
-	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, status) })
+// sendReadyForQuery ends the response to a batch with ReadyForQuery.
+func (s *session) sendReadyForQuery() error {
+	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, s.txn.Status()) })
 	return s.flushToClient()
 }
 

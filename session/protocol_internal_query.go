@@ -59,7 +59,7 @@ func (s *session) runInternalQueries(run func() error) error {
 // (reportAbortedTxn). Otherwise a COMMIT would roll back without any error.
 func (s *session) queryBeforeBatch(run func() error) error {
 	saved := s.cycle
-	inClientTxn := cmp.Or(saved.readyStatus, s.txnStatus) == wire.InTx && !s.optimistic
+	inClientTxn := cmp.Or(saved.readyStatus, s.txn.ServerStatus()) == wire.InTx
 	// On a direct connection, a cancel does nothing once the statement has completed.
 	s.cycle = cycle{internal: true, ignoresCancel: saved.readyStatus == wire.InTx}
 	if s.cycle.ignoresCancel {
@@ -74,7 +74,7 @@ func (s *session) queryBeforeBatch(run func() error) error {
 		if abortErr := newAbortedTxnError(c.errorResponse); saved.readyStatus == 0 {
 			err = abortErr
 		} else {
-			s.txnLostErr = cmp.Or(s.txnLostErr, abortErr)
+			s.txn.Abort(abortErr)
 		}
 	}
 	saved.fatalErr = s.cycle.fatalErr
@@ -102,6 +102,16 @@ func (s *session) queryAfterBatch(run func() error) error {
 	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
 	clientErr.Severity = "FATAL"
 	return clientErr
+}
+
+// queryAfterResponse is like queryBeforeBatch, but runs after a response that has left a transaction open. The client learns
+// with its next request if the transaction fails or is lost.
+func (s *session) queryAfterResponse(run func() error) error {
+	err := s.queryBeforeBatch(run)
+	if lost, ok := errors.AsType[*connLostError](err); ok {
+		return s.handleIdleConnLoss(lost)
+	}
+	return err
 }
 
 // queryTxnStatus calls the queue function to append internal queries, runs them, and returns the
@@ -157,7 +167,7 @@ func (s *session) awaitInternalResponses() error {
 // Query would drop the client's unnamed portal and statement (exec_simple_query in
 // tcop/postgres.c).
 func (s *session) queueQuery(sql string) {
-	if s.txnStatus == wire.InTx {
+	if s.txn.ServerStatus() == wire.InTx {
 		s.queueExtendedQuery(sql)
 	} else {
 		s.queueSimpleQuery(sql)

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -29,8 +30,9 @@ func queriesOnClientConnections() []string {
 		strings.Replace(change.Reset, "RESET ALL; ", "", 1), // which would remove the shadows from the path
 		strings.Replace(buildSettingsTrial(names, values), "; RESET ALL", "", 1),
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false, "app.text"), setting.AtDefaultQuery(names),
+		setting.SetLocalQuery(" app.text=c3a9 role=6e6f6e65"), string(bytes.TrimRight(withoutRows([]byte("SELECT 1;\x00"), true), "\x00")),
 		pinCheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
-		buildOpenCursorsQuery(",'c'"), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"), parseSettingsQuery,
+		buildOpenCursorsQuery([]string{"c"}), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"), parseSettingsQuery,
 		readOnlySourceQuery, mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),
 		setting.SwapQuery([]setting.Assignment{{Name: "timezone"}, {Name: "role", Value: "postgres", HasValue: true}},
 			[]setting.Assignment{{Name: "search_path", Value: "tenant, pg_catalog"}}),
@@ -69,7 +71,7 @@ func TestInternalQueriesIgnoreShadows(t *testing.T) {
 func TestInternalQueriesAreListed(t *testing.T) {
 	listed := strings.Join(queriesOnClientConnections(), "\n")
 	// These run on the proxy's own connections, or name no object.
-	elsewhere := []string{"write_sync_check.go", "conn_terminated.go", "conn_home_terminated.go", "cancel_signal.go", "cursor_restore.go"}
+	elsewhere := []string{"conn_terminated.go", "conn_home_terminated.go", "cancel_signal.go", "cursor_restore.go"}
 	files, err := filepath.Glob("*.go")
 	pgtest.Must(t, err)
 	more, err := filepath.Glob("../internal/setting/*.go")
@@ -87,7 +89,7 @@ func TestInternalQueriesAreListed(t *testing.T) {
 				continue
 			}
 			text, _ := strconv.Unquote(literal.Value)
-			if !strings.Contains(text, "pg_catalog") && !strings.Contains(text, "SELECT ") || text == readPlaceholder {
+			if !strings.Contains(text, "pg_catalog") && !strings.Contains(text, "SELECT ") {
 				continue
 			}
 			if pieces++; !strings.Contains(listed, strings.Replace(text, "RESET ALL; ", "", 1)) {

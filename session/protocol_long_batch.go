@@ -57,7 +57,7 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 	splittable := b.size > 0 && !(b.class.Multi && b.class.MayEndTransaction())
 	// A split between Bind and Execute would keep the transaction from moving later, so the leader is the
 	// safer place then too. But a read must not wait for the leader's pool.
-	if s.txnStatus == wire.InTx && (!splittable || s.cycle.unexecutedPortals > 0 && !s.mustWaitForLeaderConn() || !s.maySplitRequest(b, true)) {
+	if s.txn.Status() == wire.InTx && (!splittable || s.cycle.unexecutedPortals > 0 && !s.mustWaitForLeaderConn() || !s.maySplitRequest(b, true)) {
 		if movable, err := s.canMoveTxn(b); err != nil {
 			return err
 		} else if movable {
@@ -70,12 +70,13 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 		return nil
 	case s.startsWithLongMessage(b, wire.Parse): // only this connection would have the statement
 		return errStateOnFollower
-	case s.txnStatus == wire.InTx && s.startsWithLongMessage(b, wire.Bind):
+	case s.txn.Status() == wire.InTx && s.startsWithLongMessage(b, wire.Bind):
 		if err := s.checkLongBindOnFollower(); err != nil {
 			return err
 		}
 	}
-	s.cycle.hasBind, s.recordedTxn.incomplete = true, true
+	s.cycle.hasBind = true
+	s.txn.Record().MarkIncomplete()
 	return s.ensureTxnIsFresh(anyRead())
 }
 
@@ -85,7 +86,7 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 // the leader. If it would have to wait there, each such statement is served alone.
 func (s *session) mustSplitFollowerTxnBatch(b *batch, typ byte, size int) bool {
 	steps := s.cycle.steps
-	if len(steps) == 0 || steps[len(steps)-1].typ != wire.Execute || s.txnStatus != wire.InTx || !s.isTxnForFollower() {
+	if len(steps) == 0 || steps[len(steps)-1].typ != wire.Execute || s.txn.Status() != wire.InTx || !s.isTxnForFollower() {
 		return false
 	}
 	endsTxn := s.serverConn != nil && (b.lastKind == route.Commit || b.lastKind == route.Rollback)
@@ -166,13 +167,13 @@ func (s *session) checkLongBindOnFollower() error {
 		return nil
 	}
 	class := s.classifyStatement(stmt)
-	return s.refuseOnFollower(&class, string(stmt.text()))
+	return s.refuseOnFollower(&class, string(stmt.SQL()))
 }
 
 // isTxnForFollower reports whether the client is in a transaction that is on a follower or may begin on
 // one, and that could move to the leader.
 func (s *session) isTxnForFollower() bool {
-	return s.txnStatus != wire.Idle && !s.readOnly && (s.optimistic && s.recordedTxn.readOnly || s.serverConn != nil && !s.onLeader)
+	return s.txn.IsOpen() && !s.readOnly && (s.txn.IsDeferred() && !s.txn.MayWriteLater() || s.serverConn != nil && !s.onLeader)
 }
 
 // anyRead returns a batch that stands for reads of unknown tables.

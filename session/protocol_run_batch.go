@@ -28,7 +28,7 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 		}
 	}
 	s.markConnRanUserCode()
-	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.optimistic && s.onLeader && c.hasBind
+	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.txn.IsDeferred() && s.onLeader && c.hasBind
 	c.mayCommit = s.needsCommitLSN(&c.class)
 	if s.onLeader && s.srv.options().SyncCommits {
 		s.recordCommitRisks()
@@ -99,7 +99,7 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 		return nil, err
 	}
 	preQueries = append(preQueries, s.defineShownVariablesSQL(b)...)
-	if len(preQueries) == 0 || s.txnStatus != wire.InTx || s.optimistic {
+	if len(preQueries) == 0 || s.txn.ServerStatus() != wire.InTx {
 		return preQueries, nil
 	}
 	_, err = s.queryTxnStatus(func() {
@@ -120,6 +120,7 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		preQueries = append(preQueries, "BEGIN READ ONLY")
 	}
 	if s.queueUnsentMessages(s.serverConn, preQueries); c.inReadOnlyBlock {
+		s.queueFunctionCall(oidInsertLSN, resultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
 		s.queueSimpleQuery("COMMIT")
 		c.nextUnsent = len(c.steps)
 	}
@@ -163,8 +164,8 @@ func (s *session) queueFollowUpQueries(b *batch) {
 // LSN is needed once the session is idle. That is assumed for everything on the leader except
 // ROLLBACK, SET, and a read or LISTEN outside a transaction.
 func (s *session) needsCommitLSN(class *route.Class) bool {
-	return s.onLeader && !s.srv.options().IgnorePositions && !(s.txnStatus == wire.Idle && writesNothing(class)) &&
-		class.Kind != route.Rollback && class.Reason != route.ReasonSetting && !(class.Listen && s.txnStatus == wire.Idle)
+	return s.onLeader && !s.srv.options().IgnorePositions && !(!s.txn.IsOnServer() && writesNothing(class)) &&
+		class.Kind != route.Rollback && class.Reason != route.ReasonSetting && !(class.Listen && !s.txn.IsOnServer())
 }
 
 // writesNothing reports whether a statement of this class changes no data when it runs outside a

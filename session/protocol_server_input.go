@@ -112,6 +112,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			c.storeRow(st.result, msg)
 		} else if c.signal != nil {
 			c.signal.processResultRow(msg)
+		} else if c.class.ExportsSnapshot {
+			s.recordExportedSnapshots(msg)
 		}
 	case wire.ErrorResponse:
 		return s.handleErrorResponse(msg, offset)
@@ -333,7 +335,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 func (s *session) canForwardReadyForQuery() bool {
 	c := &s.cycle
 	switch {
-	case !c.allClientResponsesReceived(), s.optimistic, s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
+	case !c.allClientResponsesReceived(), s.txn.IsDeferred(), s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
 		return false
 	case c.readyStatus == wire.InTx && (c.class.Reset != route.ResetNone || classifyReset(&c.class, s.defaultsUse) != noReset || s.checksMarkerInTxn()):
 		return false
@@ -393,7 +395,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	if c.input == inputCopy {
 		c.input = inputNormal
 	}
-	if st.action == actionConsume && s.txnStatus == wire.InTx && !c.repeatsStatement {
+	if st.action == actionConsume && s.txn.ServerStatus() == wire.InTx && !c.repeatsStatement {
 		c.forwardParams = true // the error undoes the settings of the client's transaction
 	}
 	if c.internal && (c.errorResponse == nil || string(wire.Field(msg, 'C')) != sqlstate.InFailedTransaction) { // keep the cause
@@ -403,8 +405,8 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	// Hide the error of an internal query. One that is appended to the batch always fails after the client's
 	// statement has failed. If that statement has left a transaction open instead, the error aborts it.
 	if simple && st.action == actionConsume || c.internal || st.purpose == purposeInternalQuery {
-		if c.readyStatus == wire.InTx && s.txnLostErr == nil {
-			s.txnLostErr = newAbortedTxnError(msg)
+		if c.readyStatus == wire.InTx {
+			s.txn.Abort(newAbortedTxnError(msg))
 		}
 		if !simple || st.action != actionConsume { // otherwise its ReadyForQuery follows
 			s.skipToSync()

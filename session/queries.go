@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -87,7 +88,7 @@ func (st *statement) recordParseSyntax(x sqlSyntax) {
 		return
 	}
 	fingerprint := route.Unparsable
-	if text, ok := x.mask(st.text()); ok && len(text) <= maxQueryLen {
+	if text, ok := x.mask(st.SQL()); ok && len(text) <= maxQueryLen {
 		fingerprint = route.FingerprintOf(text, x.standardStrings)
 	}
 	st.unusualFingerprint.Store(&fingerprint)
@@ -135,7 +136,7 @@ func (s *session) attachStatsEntryToBind(b *batch, st *step) {
 	if s.syntax.encoding != route.EncodingASCIISafe { // that class is for the unmasked text
 		class, _, _ = s.readStatement(st.stmt, names)
 	}
-	s.attachStatsEntryOrBlock(b, st, st.stmt.text(), class, st.stmt.fingerprint(k))
+	s.attachStatsEntryOrBlock(b, st, st.stmt.SQL(), class, st.stmt.fingerprint(k))
 }
 
 // countsAsWrite reports whether the statistics should count a batch as a write. It is called only
@@ -189,7 +190,7 @@ func (c *cycle) recordFailedStep(msg []byte) {
 		return
 	}
 	code := wire.Field(msg, 'C')
-	c.hasFailedStep, c.failedStep, c.failedAfterSnapshot = true, c.nextPending, followsSnapshot(string(code))
+	c.hasFailedStep, c.failedStep, c.failedAfterSnapshot = true, c.nextPending, txn.FollowsSnapshot(string(code))
 	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || isMalformedMessageCode(string(code)) ||
 		string(code) == sqlstate.InFailedTransaction || wire.Field(msg, 'P') != nil // an error with a position has ended the parsing
 }

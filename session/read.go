@@ -57,13 +57,8 @@ func (s *session) serveRead(b *batch) error {
 // runReadAttempts runs a read, and retries it on other nodes if necessary. The argument t records
 // the attempts already made.
 func (s *session) runReadAttempts(b *batch, t readAttempts) error {
-	beginsTxn, entryText := b.class.Kind == route.BeginReadOnly, ""
-	if beginsTxn {
-		s.recordedTxn, entryText = recordedTxn{policy: s.policy}, s.batchTextToRecord(&b.class)
-		s.linkMessagesToPortals(b)
-	}
 	for ; ; t.count++ {
-		if t.followerRefused && s.optimistic {
+		if t.followerRefused && s.txn.IsDeferred() {
 			return errNeedsTransaction
 		}
 		r, err := s.chooseNodeForAttempt(b, &t)
@@ -78,10 +73,7 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 		if err = s.runRead(b, &r, &t); s.prepareReadRetry(&r, &t, err) {
 			continue
 		}
-		if err = s.finishRead(b, &r, err); beginsTxn && err == nil {
-			s.recordFollowerBatch(followerBatch{entryText: entryText})
-		}
-		return err
+		return s.finishRead(b, &r, err)
 	}
 }
 

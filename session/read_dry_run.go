@@ -10,12 +10,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // In dry-run mode (placement.Policy.Advise) every statement runs on the leader. The proxy works out
@@ -90,11 +90,11 @@ const (
 // recordDryRun records where a batch would have run if dry-run mode were off. In that mode the
 // batch itself runs on the leader.
 func (s *session) recordDryRun(b *batch) {
-	inTxn := s.txnStatus != wire.Idle || s.serverConn != nil
+	inTxn := s.txn.IsOpen() || s.serverConn != nil
 	switch {
 	case !inTxn:
 		s.dryRunTxn = s.dryRunStartLocation(b)
-	case s.txnStatus == wire.Idle || !s.wouldStayOnFollower(&b.class):
+	case !s.txn.IsOpen() || !s.wouldStayOnFollower(&b.class):
 		s.dryRunTxn = dryRunOnLeader
 	}
 	onFollower := s.dryRunTxn != dryRunOnLeader
@@ -140,7 +140,7 @@ func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 // this class, if dry-run mode were off.
 func (s *session) wouldStayOnFollower(class *route.Class) bool {
 	if s.dryRunTxn == dryRunOnFollower {
-		return canStayOnFollower(class)
+		return txn.CanStayOnFollower(class)
 	}
 	return isReadKind(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
 }

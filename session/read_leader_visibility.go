@@ -132,7 +132,7 @@ func (s *session) leaderSnapshotCoversRead(v *topology.View, need *lagwatch.Need
 // because the session is likely to use the leader next. That is assumed if the session last
 // switched to the leader after the same number of follower reads.
 func (s *session) shouldPrefetchSnapshot(class *route.Class) bool {
-	return !s.onLeader && s.txnStatus == wire.Idle && s.tracksReads && isReadKind(class.Kind) && s.followerRead.IsNextReadLikelyLast() &&
+	return !s.onLeader && !s.txn.IsOnServer() && s.tracksReads && isReadKind(class.Kind) && s.followerRead.IsNextReadLikelyLast() &&
 		!s.srv.options().IgnorePositions
 }
 

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -17,9 +18,12 @@ import (
 
 // sharedConsistency is the knowledge about the leader's commits that all sessions share. It is safe for concurrent use.
 type sharedConsistency struct {
-	reads            readplan.Shared
-	leaderSnapshot   leaderSnapshotCache
-	defaultIsolation isolationCache
+	reads           readplan.Shared
+	leaderSnapshot  leaderSnapshotCache
+	isolationLevels isolationCache
+
+	// when awaitStreamForCheck last timed out, as topology.Instant
+	readCheckTimedOutAt, commitCheckTimedOutAt atomic.Int64
 }
 
 // describeRead returns a read of any table by this session, under the current policy.
@@ -28,7 +32,7 @@ func (s *session) describeRead() readplan.Read {
 	return readplan.Read{
 		Shared: &s.srv.reads, Cluster: &s.cluster, Pools: (*sessionPools)(s), Options: s.srv.options().readOptions(),
 		Memory: &s.tokenState, Affinity: &s.affinity, Policy: s.policy,
-		MayWriteLater: s.txnMayWriteLater(), FollowersOnly: s.readOnly, NoCatalog: s.db.Catalog() == nil, Conflicted: s.readConflicted,
+		MayWriteLater: s.txn.MayWriteLater(), FollowersOnly: s.readOnly, NoCatalog: s.db.Catalog() == nil, Conflicted: s.readConflicted,
 	}
 }
 

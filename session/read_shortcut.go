@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -76,8 +77,8 @@ func (s *session) Try() (done bool) {
 // idle outside a transaction and holds no server connection.
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
-		s.txnScope.policy == nil && s.syntax == defaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.unnamedTooLong &&
-		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && !s.ranDDLOrDrop && s.unresolvedOnLostConn == nil
+		s.syntax == defaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.unnamedTooLong &&
+		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && s.txn == (txn.Txn{}) && s.unresolvedOnLostConn == nil
 }
 
 // canContinueNormally reports whether the session can continue normally: no termination, hang-up,

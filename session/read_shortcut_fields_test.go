@@ -5,7 +5,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/route"
 )
 
 // The shortcut is a second read path. A session field that it ignores by mistake gives wrong results
@@ -14,8 +16,8 @@ import (
 // shortcutGuards returns the fields that keep a session off the shortcut unless they have their usual value.
 func shortcutGuards(s *session) []any {
 	return []any{
-		&s.db, &s.config, &s.txnScope.policy, &s.syntax.standardStrings, &s.syntax.encoding, &s.dirtySettings,
-		&s.defaultSerializable, &s.unnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.ranDDLOrDrop,
+		&s.db, &s.config, &s.syntax.standardStrings, &s.syntax.encoding, &s.dirtySettings,
+		&s.defaultSerializable, &s.unnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.txn,
 		&s.unresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}
 }
@@ -36,12 +38,11 @@ func shortcutNonGuards(s *session) map[string][]any {
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
-			&s.txnStatus, &s.optimistic, &s.ranDDL, &s.hasLocalSettings, &s.changedConstants, &s.createdTempObjects, &s.txnLost, &s.txnLostErr,
-			&s.unexecutedBinds, &s.txnSettings, &s.txnScope.strictest, &s.epoch, &s.unresolved, &s.portalPurposes, &s.dryRunTxn,
+			&s.txnSettings, &s.epoch, &s.unresolved, &s.portalPurposes, &s.dryRunTxn,
 		},
 		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
-			&s.sequenceClaim, &s.ddlCatalogLoad, &s.reportedParams, &s.parseContext, &s.searchPath, &s.idleSessionMillis, &s.noCursorBuffering, &s.noHandOver,
+			&s.sequenceClaim, &s.ddlCatalogLoad, &s.reportedParams, &s.parseContext, &s.searchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
 		},
 	}
 }
@@ -90,6 +91,8 @@ func TestShortcutGuards(t *testing.T) {
 			t.Fatal("an ordinary session is not eligible for the shortcut")
 		}
 		switch v := reflect.ValueOf(shortcutGuards(s)[i]).Elem(); {
+		case v.Type() == reflect.TypeFor[txn.Txn]():
+			s.txn.RecordDDL(&route.Class{Drop: true})
 		case !v.IsZero():
 			v.SetZero()
 		case v.Kind() == reflect.Bool:

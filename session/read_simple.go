@@ -65,7 +65,7 @@ func (s *session) matchSimpleMessages(r *simpleRead) bool {
 			return false
 		}
 		k := st.classifyWithCatalog(catalog)
-		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.text(), bindTail: values, class: &k.class, fingerprint: st.fingerprint(k)}
+		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.SQL(), bindTail: values, class: &k.class, fingerprint: st.fingerprint(k)}
 		return r.matchExecuteAndSync(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load() &&
 			!s.mayHaveBeenReadDifferently(st) && !s.hasOtherConstantSettings(st)
 	}
@@ -78,7 +78,7 @@ func (s *session) matchSimpleMessages(r *simpleRead) bool {
 func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Catalog) (simple bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
 		k := st.classifyWithCatalog(catalog)
-		r.text, simple, r.class, r.fingerprint = st.text(), k.isSimpleRead, &k.class, st.fingerprint(k)
+		r.text, simple, r.class, r.fingerprint = st.SQL(), k.isSimpleRead, &k.class, st.fingerprint(k)
 	} else if text, types, ok := wire.CString(body); ok && !catalog.HasCodeForParameters(types) {
 		r.text = text
 		r.class, r.fingerprint = catalog.IdentifyRead(r.text, s.clientIn.Space())

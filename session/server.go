@@ -259,7 +259,7 @@ func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 // to.
 func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	x := &session{srv: s, loopState: ls, loop: ls.loop, client: client}
-	x.txnStatus, x.connSpec = idleStatus, emptyConnSpec
+	x.connSpec = emptyConnSpec
 	policy := &s.options().Policy
 	x.policy, x.basePolicy, x.sessionPolicy, x.tracksReads = policy, policy, policy, true
 	x.tokenState, x.followerRead = memory.New(), memory.NewFollowerRead()

@@ -13,7 +13,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/topology"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // A cutover moves the clients to another cluster during a pause, for example after an upgrade by
@@ -85,7 +84,7 @@ func (s *Server) checkPausedForCutover() error {
 	}
 	busy := s.countBusySessions("")
 	s.forEachSession(func(x *session) {
-		if x.serverConn == nil && x.txnStatus != wire.Idle && !x.optimistic { // a transaction that lost its connection; the pause does not block it
+		if x.txn.IsLost() { // the pause does not block it
 			busy++
 		}
 	})

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // A write pause lets the leader be switched while reads continue. A request that may write, or that
@@ -41,7 +40,7 @@ func (s *Server) Writers() int {
 }
 
 func (s *session) hasTxnOnLeader() bool {
-	return s.serverConn != nil && s.onLeader && s.txnStatus != wire.Idle
+	return s.serverConn != nil && s.onLeader && s.txn.IsOnServer()
 }
 
 // waitIfWritesPaused waits until writes are not paused, and marks the request as one that may write.
@@ -72,7 +71,7 @@ func (s *session) waitIfBatchMayWriteDuringPause(b *batch) error {
 	onlyPrepares := !s.cycle.hasBind && !s.cycle.hasExecute
 	onlySettings := class.SetsOnly || class.Reason == route.ReasonSetting || class.Reason == route.ReasonOwn
 	onlyReads := class.Kind != route.BeginReadOnly && s.mayRunOnFollower(b)
-	if s.txnStatus == wire.Idle && b.complete && !b.mixesProtocols && (onlyPrepares || onlySettings || onlyReads) {
+	if !s.txn.IsOnServer() && b.complete && !b.mixesProtocols && (onlyPrepares || onlySettings || onlyReads) {
 		return nil
 	}
 	return s.waitIfWritesPaused()

@@ -5,8 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // The protocol has no way to ask a client to disconnect. However, client-side pools check a
@@ -99,7 +97,7 @@ func (s *Server) awaitClientsGone(deadline time.Time, onEachPoll func(ls *loopSt
 // least the given duration, unless they can be handed over to a new process.
 func (ls *loopState) closeIdleSessions(idle time.Duration) {
 	for x := range ls.sessions {
-		if !x.isBusy() && x.txnStatus == wire.Idle && ls.loop.Since(x.idleSince) >= idle && !x.mayHandOver() {
+		if !x.isBusy() && !x.txn.IsOpen() && ls.loop.Since(x.idleSince) >= idle && !x.mayHandOver() {
 			x.close(errProxyShuttingDown)
 		}
 	}
@@ -108,5 +106,5 @@ func (ls *loopState) closeIdleSessions(idle time.Duration) {
 // mustStopForShutdown reports whether a waiting request must fail because the proxy is shutting
 // down. A request inside a transaction may keep waiting until the grace period ends.
 func (s *session) mustStopForShutdown() bool {
-	return s.srv.drainUrgent.Load() && (s.txnStatus == wire.Idle && !s.optimistic || s.srv.graceExpired.Load())
+	return s.srv.drainUrgent.Load() && (!s.txn.IsOpen() || s.srv.graceExpired.Load())
 }

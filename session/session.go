@@ -9,6 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -17,10 +18,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-const (
-	noNode     = placement.NoNode
-	idleStatus = wire.Idle
-)
+const noNode = placement.NoNode
 
 // session is the state of one client. A task serves it from the first byte of a request to the last
 // byte of the response, except for simple reads that the event loop serves directly (the shortcut).
@@ -37,13 +35,13 @@ type session struct {
 	// Each embedded struct is declared in the file that implements its subject.
 	clientIdentity     // login.go: the client's identity
 	consistencyState   // session_token.go: the read policy and the token
-	txnState           // txn_transcript.go: the current transaction
 	heldConn           // conn_acquire.go: the held server connection
 	clientSettings     // settings.go: the session's settings
 	preparedStatements // prepared.go: the client's prepared statements
 	endState           // cancel_hangup.go: signs that the session is about to end
 	trafficState       // stats_traffic.go: traffic statistics
 
+	txn txn.Txn
 	runState
 	*requestState               // session_request_state.go: nil while the client is idle
 	lastRoute     routeDecision // routing of the last statement, for SHOW lsnproxy.node
@@ -163,7 +161,7 @@ func (s *session) serveUntilIdle() error {
 				return err
 			}
 		}
-		if s.srv.drainUrgent.Load() && s.txnStatus == wire.Idle {
+		if s.srv.drainUrgent.Load() && !s.txn.IsOpen() {
 			return errProxyShuttingDown
 		}
 		for s.checkingTermination && s.task.Wait(noDeadline)&reactor.Closed == 0 {
@@ -176,7 +174,7 @@ func (s *session) serveUntilIdle() error {
 				return err
 			}
 		}
-		if s.unresolved != nil && s.txnStatus == wire.Idle && s.serverConn != nil {
+		if s.unresolved != nil && !s.txn.IsOpen() && s.serverConn != nil {
 			if err := s.updateStateAfterCatalogReload(); err != nil {
 				return err
 			}
@@ -299,6 +297,7 @@ func (s *session) releaseConn() {
 	s.serverConn, s.group = nil, nil   // new cancel requests no longer reach the connection
 	closed := s.awaitCancelRequests(c) // one in flight must not hit the next session's query
 	s.recordUnqueriedCustomSettings(c)
+	s.forgetExportedSnapshots()
 	// if the commands that apply the session's settings were never sent, c.Settings does not match
 	// the server
 	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || c.Unfit || s.pendingSettings != nil || c.Statements.Own != nil || c.Statements.Placeholder != ""
@@ -318,6 +317,7 @@ func (s *session) discardConn() {
 	c, g, cancelAfter := s.serverConn, s.group, s.abandonedCancelDelay()
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
 	s.clearUnclassifiedStatements()
+	s.forgetExportedSnapshots()
 	s.clientOut.detach(c)
 	s.releaseBuffer(c.In.Detach())
 	g.Abandon(c, cancelAfter)
@@ -354,7 +354,7 @@ func (s *session) handleIdleServerInput() error {
 // request.
 func (s *session) handleIdleConnLoss(lost *connLostError) error {
 	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
-	if s.onLeader && s.txnStatus != wire.Idle {
+	if s.onLeader && s.txn.IsOnServer() {
 		s.recordRead(s.serverConn.Node) // a transaction's reads on the leader are otherwise recorded when it ends
 	}
 	hadState := s.discardLostConn()
@@ -365,8 +365,6 @@ func (s *session) handleIdleConnLoss(lost *connLostError) error {
 		clientErr.Severity = "FATAL"
 		return clientErr // the server ended the session on purpose, or session state was lost with the connection
 	}
-	if s.txnStatus != wire.Idle {
-		s.txnLost, s.txnLostErr = true, clientErr
-	}
+	s.txn.Lose(clientErr)
 	return nil
 }

@@ -47,15 +47,19 @@ func (s *session) finishBatch(b *batch, err error) error {
 		}
 		return newTxnInStatementModeError()
 	}
-	if s.txnStatus == wire.Failed && c.readyStatus == wire.Failed && c.failedWithoutEffect() {
+	if s.txn.ServerStatus() == wire.Failed && c.readyStatus == wire.Failed && c.failedWithoutEffect() {
 		c.class.Pin = route.PinNone // the failed transaction refused the batch's first statement
 	}
-	s.txnStatus = c.readyStatus
-	if s.txnStatus == wire.Idle {
+	if s.onLeader && s.batchEndedTxn() {
+		s.txn.RecordChainOnLeader()
+	}
+	s.txn.FinishBatch(c.readyStatus, c.failed)
+	if !s.txn.IsOnServer() {
 		s.portalPurposes = nil // portals end with their transaction
+		s.forgetExportedSnapshots()
 	}
 	// invalidate the catalog before the client can tell another session about the commit
-	if s.recordDDL(&c.class); s.txnStatus == wire.Idle {
+	if s.recordDDL(&c.class); !s.txn.IsOnServer() {
 		s.invalidateCatalogAfterDDL()
 	}
 	if c.class.Signals && c.hasBind {
@@ -128,7 +132,7 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 // writeTokenAndReadyForQuery appends the end of the response: the session's token if a report is due,
 // deferred ParameterStatus messages, and ReadyForQuery.
 func (s *session) writeTokenAndReadyForQuery() {
-	ready := s.clientTxnStatus(s.cycle.readyStatus)
+	ready := s.txn.Status()
 	// A client that uses LISTEN may not expect any message here that PostgreSQL would not send.
 	if s.tokenState.IsTokenReportDue() && s.reportsTokens() && !s.cycle.class.Listen {
 		var text [64]byte
@@ -233,7 +237,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	if s.unresolved != nil || s.batchHasUnclassifiedStatements() {
 		s.saveUnclassifiedStatements()
 	}
-	if s.sentinelPending && s.txnStatus == wire.Idle {
+	if s.sentinelPending && !s.txn.IsOnServer() {
 		if err := s.detectDeallocateAll(s.queryAfterBatch); err != nil || s.serverConn == nil {
 			return err
 		}
@@ -241,18 +245,17 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	for _, name := range s.cycle.removedDatabases {
 		s.srv.catalogs.InvalidateDatabase(name)
 	}
-	s.hasLocalSettings = s.txnStatus != wire.Idle && (s.hasLocalSettings || maySetLocalSettings(class))
-	s.changedConstants = s.txnStatus != wire.Idle && (s.changedConstants || class.Constants)
-	s.createdTempObjects = s.txnStatus != wire.Idle && (s.createdTempObjects || class.Temporary)
+	if s.cycle.hasBind || s.cycle.hasExecute {
+		s.txn.RecordEffects(class)
+	}
 	if class.Temporary && s.cycle.hasExecute {
 		s.forceReprepareOfStatements()
 	}
-	s.recordUnexecutedPortals(class)
-	if s.txnStatus != wire.Idle {
-		return nil
+	if s.cycle.unexecutedPortals > 0 {
+		s.txn.RecordUnexecutedPortals(class, !s.onLeader && s.bindsCommand())
 	}
-	if !s.optimistic {
-		s.recordedTxn = recordedTxn{}
+	if s.txn.IsOnServer() {
+		return nil
 	}
 	return s.releaseIfUnpinned()
 }

@@ -134,5 +134,5 @@ func (t *textScan) next(st *statement) (text []byte, ok bool) {
 		t.others[st] = true
 	}
 	t.bytes += st.textLen
-	return st.text(), t.bytes <= maxQueryLen
+	return st.SQL(), t.bytes <= maxQueryLen
 }

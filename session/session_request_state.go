@@ -7,7 +7,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/topology"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // requestState holds the state that only an active session needs. The session takes one from its
@@ -16,21 +15,19 @@ import (
 type requestState struct {
 	ioBuffers
 	requestTimes
-	shortcut    shortcutRead
-	plan        readplan.Plan // of the current read
-	cluster     clusterFacts  // for that plan
-	readQueue   readQueue
-	reserved    reservedConn
-	cycle       cycle
-	recordedTxn recordedTxn
-	deferred    deferredReports
+	shortcut  shortcutRead
+	plan      readplan.Plan // of the current read
+	cluster   clusterFacts  // for that plan
+	readQueue readQueue
+	reserved  reservedConn
+	cycle     cycle
+	deferred  deferredReports
 	// commands that give the connection the session's settings, to be sent before the next batch
 	pendingSettings *setting.Change
 	settingsDenied  bool   // a server has denied the session's settings during this batch
-	abortedByProxy  bool   // the transaction has failed because of an internal query, and the client was told
 	catalogID       uint64 // ID of the catalog snapshot that was current just before the read was classified
 	mayWrite        bool   // the request may write, and has passed the check for paused writes
-	commandInPortal bool   // a portal on the follower may hold a statement that is not a query, and has not run yet
+	hasExported     bool   // the session has entries in its database's exportedSnapshots
 	requestWasSplit bool   // the client has a response to an earlier part of its current request
 	// the current transaction may have changed client_min_messages (write_sync_commit.go)
 	txnMaySuppressWarnings bool
@@ -82,7 +79,7 @@ func (s *session) releaseRequestStateIfIdle() {
 	}
 	rs.clientOut.shrink()
 	rs.cycle.releaseBuffers(s.loopState)
-	if !s.ended && (s.serverConn != nil || s.txnStatus != wire.Idle || s.txnLost || s.txnLostErr != nil || rs.hasPendingData()) {
+	if !s.ended && (s.serverConn != nil || s.txn.IsOpen() || rs.hasPendingData()) {
 		return
 	}
 	*rs = requestState{ioBuffers: ioBuffers{clientOut: clientWriteBuffer{copied: rs.clientOut.copied[:0]}}}

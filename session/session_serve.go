@@ -43,7 +43,7 @@ func (s *session) serveNextBatch() error {
 			err = s.dispatchBatch(&b)
 		}
 	}
-	if err == nil && (b.setsPolicy || s.txnScope.policy != nil || b.class.Resets != "") {
+	if err == nil {
 		s.saveTxnPolicy(&b)
 	}
 	if e, ok := asNonFatalError(err); ok {
@@ -64,9 +64,9 @@ func (s *session) serveNextBatch() error {
 // switches the session to the current configuration.
 func (s *session) awaitResumeAndApplyConfig() error {
 	s.startRequestTimer()
-	err := s.waitIfPaused(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
+	err := s.waitIfPaused(s.connSpec.login.Database, s.serverConn == nil && (!s.txn.IsOpen() || s.txn.IsDeferred()))
 	s.lastInputAt = s.loop.Clock()
-	if o := s.srv.options(); o != s.config && s.txnStatus == wire.Idle {
+	if o := s.srv.options(); o != s.config && !s.txn.IsOpen() {
 		s.applyConfig(o)
 	}
 	return err
@@ -76,41 +76,16 @@ func (s *session) awaitResumeAndApplyConfig() error {
 // failed one, as after any error.
 func (s *session) failBatch(e *wire.Error) error {
 	s.logClientError(e)
-	if s.txnStatus == wire.InTx && !s.txnLost {
+	if s.txn.Status() == wire.InTx {
 		s.forceTxnFailure()
 	}
-	status := s.txnStatus
-	if s.txnLost {
-		status = wire.Failed
-	}
-	if err := s.sendErrorAndReadyForQuery(e, status); err != nil {
+	if err := s.sendErrorAndReadyForQuery(e); err != nil {
 		return err
 	}
-	if s.serverConn != nil && s.txnStatus == wire.Idle && s.pins == route.PinNone {
+	if s.serverConn != nil && !s.txn.IsOpen() && s.pins == route.PinNone {
 		s.releaseConn()
 	}
 	return nil
-}
-
-// forceTxnFailure puts the open transaction into the failed state.
-func (s *session) forceTxnFailure() {
-	if s.serverConn == nil {
-		s.txnLost, s.txnStatus = !s.optimistic, wire.Failed
-		return
-	}
-	err := s.runInternalQueries(func() error {
-		s.ensureServerWriteBuffer()
-		// Describing a missing statement fails without side effects.
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
-		s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S'})
-		err := s.sendSyncAndWait()
-		s.txnStatus = s.cycle.internalStatus
-		return err
-	})
-	if err != nil || s.txnStatus != wire.Failed {
-		s.discardConn()
-		s.txnLost, s.txnStatus = true, wire.Failed
-	}
 }
 
 // dispatchBatch chooses how to serve a batch: on the connection that the session already holds, in
@@ -119,7 +94,7 @@ func (s *session) dispatchBatch(b *batch) error {
 	if err := s.checkForAbortedTxn(b); err != nil {
 		return err
 	}
-	if s.txnLostErr != nil && b.class.Kind != route.Rollback {
+	if s.txn.HasUnreportedError() && b.class.Kind != route.Rollback {
 		return s.reportLostTxn(b)
 	}
 	if b.startsBlocked && !b.mixesProtocols {
@@ -132,8 +107,13 @@ func (s *session) dispatchBatch(b *batch) error {
 		return errTransactionBlock
 	}
 	endsTxn := b.class.Kind == route.Commit || b.class.Kind == route.Rollback
-	if s.serverConn == nil && !s.txnLost && !(s.optimistic && endsTxn) {
+	if s.serverConn == nil && !s.txn.IsLost() && !(s.txn.IsDeferred() && endsTxn) {
 		if err := s.checkForLostWrites(); err != nil {
+			return err
+		}
+	}
+	if s.txn.IsOpen() {
+		if err := s.checkTxnCanContinue(b); err != nil {
 			return err
 		}
 	}
@@ -147,14 +127,19 @@ func (s *session) dispatchBatch(b *batch) error {
 	if b.class.Reads != "" {
 		s.recordCustomSettingReads(b.class.Reads)
 	}
-	if s.optimistic {
+	if follower, err := s.followerOfImportedSnapshot(b); err != nil {
+		return err
+	} else if follower != noNode {
+		return s.serveSnapshotImport(b, follower)
+	}
+	if s.txn.IsDeferred() {
 		if served, err := s.serveBatchInDeferredTxn(b); served || err != nil {
 			return err
 		}
 	} else if deferred, err := s.deferBegin(b); deferred {
 		return err
 	}
-	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || s.startsWithLongMessage(b, wire.Query)) && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txnStatus == wire.Failed {
+	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || s.startsWithLongMessage(b, wire.Query)) && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txn.Status() == wire.Failed {
 		if err := s.moveFailedTxnToLeader(b); err != nil {
 			return s.finishBatch(b, err)
 		}
@@ -167,13 +152,24 @@ func (s *session) dispatchBatch(b *batch) error {
 		return s.serveOnHeldConn(b)
 	case s.needsNoServer(b):
 		return s.respondWithoutServer()
-	case s.txnLost:
+	case s.txn.IsLost():
 		return s.runBatchAfterTxnConnLoss(b)
+	case b.complete && s.mayRunOnFollower(b) && b.class.Kind == route.BeginReadOnly:
+		return s.serveReadOnlyBegin(b)
 	case b.complete && s.mayRunOnFollower(b):
 		return s.serveRead(b)
 	default:
 		return s.serveWrite(b)
 	}
+}
+
+// checkTxnCanContinue returns an error if the batch would not behave as on a direct connection, because of what the proxy has done
+// with its transaction.
+func (s *session) checkTxnCanContinue(b *batch) error {
+	if err := s.checkStartTime(b); err != nil {
+		return err
+	}
+	return s.checkForRewrites(b)
 }
 
 // needsNoServer reports whether the proxy can respond to a batch without a server.
@@ -202,7 +198,7 @@ func (s *session) respondWithoutServer() error {
 		st := &s.cycle.steps[i]
 		st.action = actionRespond
 		if st.typ == wire.Sync {
-			s.cycle.readyStatus = s.txnStatus
+			s.cycle.readyStatus = s.txn.Status()
 		}
 	}
 	if s.cycle.readyStatus != 0 {
@@ -211,7 +207,7 @@ func (s *session) respondWithoutServer() error {
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.respondToProxyHandledMessages()
 	if s.cycle.readyStatus != 0 {
-		return s.sendReadyForQuery(s.cycle.readyStatus)
+		return s.sendReadyForQuery()
 	}
 	return s.flushToClient()
 }
@@ -233,7 +229,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	if !s.onLeader && !s.readOnly {
-		if s.txnStatus == wire.Idle && s.pins != route.PinNone {
+		if !s.txn.IsOpen() && s.pins != route.PinNone {
 			return errPinnedToFollower
 		}
 		if !b.complete && !b.endsWithFlush {
@@ -246,7 +242,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	b.complete = b.complete || partial
 	var onFollower followerBatch
 	if !s.onLeader {
-		entryText, err := s.moveTxnIfNeeded(b)
+		entry, err := s.moveTxnIfNeeded(b)
 		if err != nil {
 			return s.finishBatch(b, err)
 		}
@@ -254,12 +250,12 @@ func (s *session) serveOnHeldConn(b *batch) error {
 			b.complete = !b.endsWithFlush && b.complete
 		} else {
 			s.linkMessagesToPortals(b)
-			onFollower = s.describeFollowerBatch(b, entryText)
+			onFollower = s.describeFollowerBatch(b, entry)
 		}
 	}
 	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
-	if s.txnStatus == wire.Idle && (s.onLeader || s.readOnly) {
+	if !s.txn.IsOpen() && (s.onLeader || s.readOnly) {
 		if err := s.syncSettingsOnHeldConn(b); err != nil {
 			return s.finishBatch(b, err)
 		}
@@ -270,12 +266,12 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	}
 	err := s.finishBatch(b, s.runBatch(b, false))
 	if err == nil {
-		s.recordFollowerBatch(onFollower)
+		err = s.recordFollowerBatch(&onFollower)
 	}
 	if s.cycle.endsWithProxySync && s.cycle.failed && err == nil {
 		var done bool
 		if done, err = s.discardRestOfBatch(); done {
-			err = s.sendReadyForQuery(s.txnStatus)
+			err = s.sendReadyForQuery()
 		}
 	}
 	return err
@@ -288,7 +284,7 @@ func (s *session) mayEndWithProxySync(b *batch) bool {
 	if !b.endsWithFlush || s.onLeader && b.class.Multi && b.class.MayEndTransaction() {
 		return false
 	}
-	return s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && (!s.onLeader && !s.readOnly || s.briefUse)
+	return s.txn.Status() == wire.Failed || s.txn.Status() == wire.InTx && (!s.onLeader && !s.readOnly || s.briefUse)
 }
 
 // recordRoute records, for SHOW lsnproxy.node, that a batch runs on the session's current server

@@ -1,8 +1,6 @@
 package session
 
 import (
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -13,8 +11,7 @@ import (
 // clock. While any timeout is in effect, a periodic check (the sweep) ends the sessions that have
 // exceeded a timeout. A timeout therefore fires late by up to one sweep interval.
 //
-// The sweep also enforces PostgreSQL's idle_session_timeout. The server cannot, because an idle
-// client has no server session of its own.
+// The sweep also enforces PostgreSQL's own timeouts where no server can (session_timeout_server.go).
 
 // Timeouts holds the time limits after which the proxy disconnects a client. They work like
 // PgBouncer's settings of the same names. 0 disables a limit. Console and replication clients are
@@ -66,9 +63,6 @@ var (
 	errClientIdleTimeout = &wire.Error{
 		Severity: "FATAL", Code: sqlstate.IdleSessionTimeout, Message: "terminating connection due to client idle timeout",
 		Hint: "The limit is the proxy's client_idle_timeout.",
-	}
-	errIdleSessionTimeout = &wire.Error{
-		Severity: "FATAL", Code: sqlstate.IdleSessionTimeout, Message: "terminating connection due to idle-session timeout", // same message as PostgreSQL's
 	}
 )
 
@@ -130,7 +124,7 @@ func (s *Server) closeTimedOutSessions() time.Duration {
 	for _, ls := range s.loops {
 		ls.loop.Call(func() {
 			for x := range ls.sessions {
-				shortest = shorterTimeout(shortest, x.idleSessionTimeout())
+				shortest = shorterTimeout(shortest, x.serverTimeouts.shortest())
 				if x.db != nil && !x.dedicatedTask { // a login has its own timeout
 					x.enforceTimeouts(o.timeoutsFor(x.connSpec.clientName()))
 				}
@@ -145,18 +139,25 @@ func (s *Server) closeTimedOutSessions() time.Duration {
 func (s *session) enforceTimeouts(t Timeouts) {
 	now := s.loop.Clock()
 	switch {
-	case s.isBusy() && s.closeCause == errQueryTimeout:
+	case s.isBusy() && (s.closeCause == errQueryTimeout || s.closeCause == errTransactionTimeout):
 		if now-s.lastInputAt > timeoutErrorGrace { // the task is blocked in a write to the client
 			_ = s.client.Close()
 		}
 	case !s.isBusy() && s.idleSince == 0: // the session has just been handed over by the old proxy process, and has no idle time yet
+	case s.txn.IsDeferred() && s.remainingTxnTime() < 0:
+		if !s.isBusy() || s.readingClient {
+			s.endIdleSession(errTransactionTimeout)
+		} else if s.serverConn != nil && s.closeCause == nil {
+			s.abortRequest(errTransactionTimeout)
+		}
 	case !s.isBusy() || s.readingClient:
 		if limit, e := s.idleLimit(t); limit > 0 && now-s.idleSince >= limit && !s.client.Readable() {
 			s.endIdleSession(e)
 		}
 	case t.Query > 0 && s.serverConn != nil && s.servingRequest && !s.atBarrier && s.closeCause == nil:
 		if now-max(s.heldSince, s.lastInputAt) >= t.Query {
-			s.abortTimedOutQuery()
+			s.srv.counters.QueryTimeouts.Add(1)
+			s.abortRequest(errQueryTimeout)
 		}
 	}
 }
@@ -164,8 +165,10 @@ func (s *session) enforceTimeouts(t Timeouts) {
 // idleLimit returns how long the session may be idle in its current state, and the error that ends
 // it afterwards. A limit of 0 means that there is none.
 func (s *session) idleLimit(t Timeouts) (time.Duration, *wire.Error) {
-	switch own := s.idleSessionTimeout(); {
-	case s.txnStatus != wire.Idle || s.txnLost:
+	switch own, inTxn := s.serverTimeouts.idleSession.duration(), s.serverTimeouts.idleInTxn.duration(); {
+	case s.txn.IsDeferred() && inTxn > 0 && inTxn == shorterTimeout(inTxn, t.IdleTransaction):
+		return inTxn, errIdleInTransactionSessionTimeout
+	case s.txn.IsOpen():
 		return t.IdleTransaction, errIdleTransactionTimeout
 	case s.serverConn != nil && s.servingRequest: // an unfinished batch is an implicit transaction
 		return t.IdleTransaction, errIdleTransactionTimeout
@@ -180,7 +183,7 @@ func (s *session) idleLimit(t Timeouts) (time.Duration, *wire.Error) {
 // endIdleSession sends the timeout error to an idle client and disconnects it. Any open transaction
 // is rolled back, because the server connection is closed too.
 func (s *session) endIdleSession(e *wire.Error) {
-	if e == errIdleTransactionTimeout {
+	if e.Code != sqlstate.IdleSessionTimeout {
 		s.srv.counters.IdleTransactionTimeouts.Add(1)
 	} else {
 		s.srv.counters.ClientIdleTimeouts.Add(1)
@@ -197,19 +200,18 @@ func (s *session) endIdleSession(e *wire.Error) {
 	_ = s.client.Close() // the task's read fails, which ends the session
 }
 
-// abortTimedOutQuery cancels the running request on the server and closes its connection. The
+// abortRequest cancels a request that has timed out on the server and closes its connection. The
 // session then ends in handleConnLossDuringBatch, which reports an unknown outcome if the request may
 // have committed.
 //
 // The proxy does not wait for the response to the cancel request. The server may be unreachable, and
 // a commit that is cancelled while it waits for a synchronous standby reports success.
-func (s *session) abortTimedOutQuery() {
-	s.srv.counters.QueryTimeouts.Add(1)
-	s.logTimeout(errQueryTimeout)
+func (s *session) abortRequest(e *wire.Error) {
+	s.logTimeout(e)
 	s.terminated, s.cancelled = true, true
 	s.lastInputAt = s.loop.Clock() // starts the grace period in which the client can read the error
 	s.cancelInBackground(s.serverConn)
-	s.interruptConn(errQueryTimeout)
+	s.interruptConn(e)
 }
 
 // logTimeout logs that a timeout ends the session, if Logging.Errors is set.
@@ -218,31 +220,4 @@ func (s *session) logTimeout(e *wire.Error) {
 		s.srv.logLimiter.warn(s.srv.log, time.Now(), e.Message, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(),
 			"database", s.connSpec.login.Database, "application_name", s.settings.Of("application_name"))
 	}
-}
-
-func (s *clientSettings) idleSessionTimeout() time.Duration {
-	return time.Duration(s.idleSessionMillis) * time.Millisecond
-}
-
-// cacheIdleSessionTimeout parses and stores the session's idle_session_timeout, for the periodic
-// timeout check.
-func (s *session) cacheIdleSessionTimeout() {
-	s.idleSessionMillis = parseDurationSettingMillis(s.settings.Of("idle_session_timeout"))
-	if s.idleSessionMillis > 0 {
-		s.srv.requestTimeoutCheck()
-	}
-}
-
-// millisPerUnit lists the units in which SHOW prints a setting that is stored in milliseconds.
-var millisPerUnit = map[string]int32{"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
-
-// parseDurationSettingMillis parses a time as SHOW prints it, such as "1500ms" or "2min". PostgreSQL limits
-// such a setting to an int32 of milliseconds. Any other text gives 0.
-func parseDurationSettingMillis(text string) int32 {
-	unit := strings.TrimLeft(text, "0123456789")
-	if unit == "" {
-		return 0
-	}
-	n, _ := strconv.ParseInt(strings.TrimSuffix(text, unit), 10, 32)
-	return int32(n) * millisPerUnit[unit]
 }

@@ -22,7 +22,6 @@ type consistencyState struct {
 	basePolicy       *placement.Policy     // the configured policy, overridden by lsnproxy.* startup parameters
 	startupVariables []variable.Assignment // lsnproxy.* settings from the client's startup packet
 	sessionPolicy    *placement.Policy     // basePolicy with the session's SET commands applied
-	txnScope         txnPolicyScope        // policy overrides of the current transaction
 
 	tokenState     memory.Memory       // the token, which covers the session's writes and reads
 	followerRead   memory.FollowerRead // the last read on a follower since the session last used the leader

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -33,7 +34,7 @@ type clientSettings struct {
 	syntax              sqlSyntax
 	defaultSerializable bool // default_transaction_isolation is serializable, which followers do not support
 	txnSettings         txnSettingsState
-	idleSessionMillis   int32             // the value of idle_session_timeout
+	serverTimeouts      serverTimeouts
 	reportedParams      map[string]string // last reported values that differ from the session's defaults, by lower-case name
 	dirtySettings       string            // space-separated names of settings to query once the session is idle
 	parseContext        string            // encoded values of the settings that affect how statements are parsed
@@ -126,7 +127,7 @@ func (s *session) settingsToQueryAfter(b *batch) []string {
 // query for the new values can then assume that the settings were set; if the SET fails, the
 // query's result is ignored.
 func (s *session) isStandaloneSet(class *route.Class) bool {
-	return s.txnStatus == wire.Idle && s.cycle.hasBind && s.cycle.hasExecute && s.dirtySettings == "" && class.Reason == route.ReasonSetting && class.Reset == route.ResetNone
+	return !s.txn.IsOnServer() && s.cycle.hasBind && s.cycle.hasExecute && s.dirtySettings == "" && class.Reason == route.ReasonSetting && class.Reset == route.ResetNone
 }
 
 // leavesSessionIdle reports whether a statement of this class is certain to leave the session outside a
@@ -135,7 +136,7 @@ func (s *session) leavesSessionIdle(class *route.Class) bool {
 	if class.CopyIn || class.Multi || class.Chain {
 		return false
 	}
-	if s.txnStatus == wire.Idle {
+	if !s.txn.IsOnServer() {
 		return class.Kind == route.Write
 	}
 	return s.cycle.hasBind && s.cycle.hasExecute && (class.Kind == route.Commit || class.Kind == route.Rollback)
@@ -245,7 +246,7 @@ func (s *session) refreshSettings() error {
 // changed, and the setting's name may be invalid.
 func (s *session) isFailedSet() bool {
 	c := &s.cycle
-	return s.txnStatus == wire.Idle && c.hasExecute && c.failedWithoutEffect() && !c.class.Multi && c.class.Reason == route.ReasonSetting
+	return !s.txn.IsOnServer() && c.hasExecute && c.failedWithoutEffect() && !c.class.Multi && c.class.Reason == route.ReasonSetting
 }
 
 // resetSettingsPredicate returns a function that reports whether the batch is known to have reset a setting
@@ -253,7 +254,7 @@ func (s *session) isFailedSet() bool {
 // function returns false, because the value must be queried.
 func (s *session) resetSettingsPredicate() func(name string) bool {
 	class := s.cycle.class
-	succeeded := s.txnStatus == wire.Idle && s.cycle.hasExecute && !class.Multi && !s.cycle.failed
+	succeeded := !s.txn.IsOnServer() && s.cycle.hasExecute && !class.Multi && !s.cycle.failed
 	return func(name string) bool {
 		role := name == "role" || name == "session_authorization"
 		switch {
@@ -383,7 +384,9 @@ func parserSettingsKey(settings *backend.Settings) string {
 func (s *session) cacheDerivedSettings(parseContext string) {
 	s.defaultSerializable = s.settings.Values["default_transaction_isolation"] == "serializable"
 	s.searchPath = s.settings.Of("search_path")
-	s.cacheIdleSessionTimeout()
+	if s.serverTimeouts = parseServerTimeouts(s.settings); s.serverTimeouts.shortest() > 0 {
+		s.srv.requestTimeoutCheck()
+	}
 	if len(parseContext) > entryOverhead { // every statement keeps its context, and search_path can be very long
 		parseContext = fmt.Sprintf("%x", sha256.Sum256([]byte(parseContext)))
 	}
@@ -419,22 +422,12 @@ func (s *session) handleSettingsChange() {
 	}
 }
 
-// maySetLocalSettings reports whether a statement of this class may change settings for the rest of
-// the transaction, as SET LOCAL does.
-func maySetLocalSettings(class *route.Class) bool {
-	switch class.Reason {
-	case route.ReasonSetting, route.ReasonSessionState, route.ReasonCursor, route.ReasonMultiple, route.ReasonUnreadable:
-		return true
-	}
-	return class.Local || class.Sets != ""
-}
-
 // statementSharingKey returns the parse context for a statement that is prepared now: a key that
 // must be equal for sessions to share the statement. The key is unique to this session if the
 // session may have local settings, uncommitted DDL, temporary objects, or statements whose effects
 // are not yet known.
 func (s *session) statementSharingKey() string {
-	if s.hasLocalSettings || s.unresolved != nil || s.ranDDL || s.mayHaveTempObjects() {
+	if s.txn.MayHave(txn.LocalSettings) || s.unresolved != nil || s.txn.MayHave(txn.DDL) || s.mayHaveTempObjects() {
 		return s.privateStatementKey()
 	}
 	return s.parseContext

@@ -32,7 +32,7 @@ func (s *session) loadExtensionLibraries() error {
 // and the held connection has not loaded them. Otherwise it returns nil.
 func (s *session) catalogWithMissingLibraries() *route.Catalog {
 	names := s.cycle.class.Reads
-	if names == "" || s.txnStatus == wire.Failed {
+	if names == "" || s.txn.ServerStatus() == wire.Failed {
 		return nil
 	}
 	catalog := s.db.LastLoad().Catalog

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -23,7 +24,7 @@ func (s *session) checkIfBatchUsesStartupDefaults() {
 	s.defaultsUse = setting.IgnoresDefaults
 	startupSettings, class := s.settings.Brought, &s.cycle.class
 	_, hasAppName := startupSettings["application_name"]
-	if len(startupSettings) == 0 || hasAppName && len(startupSettings) == 1 && !maySetLocalSettings(class) {
+	if len(startupSettings) == 0 || hasAppName && len(startupSettings) == 1 && !txn.MaySetLocalSettings(class) {
 		return
 	}
 	var texts [][]byte
@@ -38,7 +39,7 @@ func (s *session) checkIfBatchUsesStartupDefaults() {
 				s.defaultsUse = setting.ReadsDefaults
 				return
 			} else if !ok || text == nil {
-				text = []byte(readPlaceholder) // it resets nothing new, but may use what was reset
+				text = []byte(txn.SnapshotSQL) // it resets nothing new, but may use what was reset
 			}
 			texts = append(texts, text)
 		}
@@ -94,7 +95,7 @@ func (s *session) restoreStartupDefaults() error {
 		commands = append(commands, setting.RestoreSQL(name, base, !sessionWide, command))
 	}
 	if !s.onLeader {
-		s.recordedTxn.restoredDefaults = commands
+		s.txn.Record().RecordAfterBatch(commands) // a repeated reset gives the other connection's default
 	}
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true

@@ -36,7 +36,7 @@ func (s *session) queuePendingSettings(beforeQuery bool) {
 	p, c := s.pendingSettings, &s.cycle
 	s.pendingSettings = nil
 	switch {
-	case p.Immediate && !c.internal && !c.awaitingSync && !c.inReadOnlyBlock && s.txnStatus == wire.Idle && isReadKind(c.class.Kind) && !(beforeQuery && s.serverKeepsImplicitTxn()):
+	case p.Immediate && !c.internal && !c.awaitingSync && !c.inReadOnlyBlock && !s.txn.IsOnServer() && isReadKind(c.class.Kind) && !(beforeQuery && s.serverKeepsImplicitTxn()):
 		s.queueSettingsInReadTxn(p.Commands)
 	case p.ChangesOnlyApplicationName():
 		s.serverOut = wire.AppendQuery(s.serverOut, p.Commands[0])

@@ -109,9 +109,9 @@ func (s *session) stateName() string {
 		return "replication"
 	case s.isBusy():
 		return "active"
-	case s.txnLost, s.txnStatus == wire.Failed:
+	case s.txn.IsLost(), s.txn.Status() == wire.Failed:
 		return "failed transaction"
-	case s.txnStatus == wire.InTx:
+	case s.txn.Status() == wire.InTx:
 		return "in transaction"
 	default:
 		return "idle"

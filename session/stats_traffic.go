@@ -158,7 +158,7 @@ func (s *session) countLogin() {
 // transaction.
 func (s *session) startRequestTimer() {
 	s.requestStart = s.loop.Clock()
-	if s.txnStatus == wire.Idle {
+	if !s.txn.IsOpen() {
 		s.txnStart = s.requestStart
 	}
 }
@@ -181,7 +181,7 @@ func (s *session) countQuery() {
 	} else {
 		t.OnFollowers.observe(took)
 	}
-	if s.txnStatus == wire.Idle {
+	if !s.txn.IsOpen() {
 		t.Transactions++
 		t.InTransactions += now - s.txnStart
 	}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // Clients that cannot be handed over remain in the old process of a take-over, possibly for a long
@@ -18,7 +17,7 @@ import (
 func (s *Server) CloseIdleClients(idle time.Duration) {
 	s.sumOverLoops(func(ls *loopState) int {
 		for x := range ls.sessions {
-			if x.noHandOver && !x.isBusy() && x.txnStatus == wire.Idle && x.serverConn == nil && x.pins == route.PinNone && ls.loop.Since(x.idleSince) >= idle {
+			if x.noHandOver && !x.isBusy() && !x.txn.IsOpen() && x.serverConn == nil && x.pins == route.PinNone && ls.loop.Since(x.idleSince) >= idle {
 				x.close(errProxyShuttingDown)
 			}
 		}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // During a take-over, clients move to the new process without noticing: the old process passes on
@@ -85,8 +84,8 @@ func (ls *loopState) handOverIdleSessions() int {
 // mayHandOver reports whether a take-over is in progress and the session has no state that must
 // stay in this process.
 func (s *session) mayHandOver() bool {
-	return s.srv.successor.Load() != nil && s.txnStatus == wire.Idle && s.serverConn == nil && s.pins == route.PinNone && !s.noHandOver &&
-		!s.dedicatedTask && !s.txnLost && !s.checkingTermination && !s.terminated && s.txnLostErr == nil && s.unresolvedOnLostConn == nil && !s.unnamedTooLong &&
+	return s.srv.successor.Load() != nil && !s.txn.IsOpen() && s.serverConn == nil && s.pins == route.PinNone && !s.noHandOver &&
+		!s.dedicatedTask && !s.checkingTermination && !s.terminated && s.unresolvedOnLostConn == nil && !s.unnamedTooLong &&
 		s.dirtySettings == "" && (s.requestState == nil || s.clientBytesToSkip == 0 && !s.deferred.hasAny() && len(s.cursors) == 0 && (s.clientIn.Len() == 0 || !s.srv.successorRejectsInput.Load()))
 }
 

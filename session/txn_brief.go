@@ -20,11 +20,11 @@ import (
 // that a later batch could need. That is so if it only prepares or describes statements, or if the
 // transaction has failed and the batch cannot end it.
 func (s *session) executesNothing(b *batch) bool {
-	if !b.complete && !b.endsWithFlush || s.recordedTxn.needsServer {
+	if !b.complete && !b.endsWithFlush || s.txn.Record().NeedsServer() {
 		return false
 	}
 	staysFailed := !b.class.MayEndTransaction() || b.class.Savepoint == route.SavepointDefine || b.class.Savepoint == route.SavepointRelease
-	return !s.cycle.hasBind && !s.cycle.hasExecute || s.txnStatus == wire.Failed && staysFailed
+	return !s.cycle.hasBind && !s.cycle.hasExecute || s.txn.Status() == wire.Failed && staysFailed
 }
 
 // serveWithoutWaitingForPool serves a batch for which executesNothing holds.
@@ -40,12 +40,12 @@ func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
 	} else if err != nil {
 		return err
 	}
-	entryText := s.batchTextToRecord(&b.class)
-	if err = s.serveOnHeldConn(b); err != nil || s.serverConn == nil || s.txnStatus == wire.Idle || !s.group.IsOverLimit() {
+	entry := s.batchEntry(&b.class)
+	if err = s.serveOnHeldConn(b); err != nil || s.serverConn == nil || !s.txn.IsOpen() || !s.group.IsOverLimit() {
 		return err
 	}
-	if s.txnStatus == wire.InTx {
-		s.recordedTxn.recordBatch(s, entryText)
+	if s.txn.Status() == wire.InTx {
+		s.txn.Record().AddBatch(entry, s.cycle.portalEvents())
 	}
 	s.makeTxnOptimisticAgain()
 	return nil
@@ -77,7 +77,7 @@ func (s *session) onlyParsesOrCloses() bool {
 			return false
 		}
 	}
-	return s.txnStatus == wire.InTx
+	return s.txn.Status() == wire.InTx
 }
 
 // makeTxnOptimisticAgain rolls back a transaction that has executed nothing on its server, and
@@ -85,8 +85,8 @@ func (s *session) onlyParsesOrCloses() bool {
 func (s *session) makeTxnOptimisticAgain() {
 	s.clearUnclassifiedStatements()
 	s.setPinReasons(route.PinNone)
-	s.recheckPins, s.unexecutedBinds = false, nil
+	s.recheckPins = false
 	s.serverConn.ScopedPins, s.serverConn.PinSchemas = 0, ""
 	s.rollBackAndReleaseConn()
-	s.optimistic = true
+	s.txn.DeferAgain()
 }

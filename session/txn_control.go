@@ -3,6 +3,7 @@ package session
 import (
 	"unicode/utf8"
 
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -24,7 +25,7 @@ func (s *session) parseTxnControl(b *batch) (route.Control, bool) {
 // parameters. Close messages may precede the statement.
 func (s *session) isSingleParameterlessCommand(b *batch) bool {
 	steps := s.cycle.steps
-	if b.mixesProtocols || b.class.Multi || !b.complete && !b.leadingBegin {
+	if b.mixesProtocols || b.class.Multi || b.size+b.statementBytes > txn.MaxBytes || !b.complete && !b.leadingBegin {
 		return false
 	}
 	take := func(typ byte) (st *step) {
@@ -98,17 +99,16 @@ func (s *session) detectLeadingBegin(b *batch) bool {
 	return b.leadingBegin
 }
 
-// respondToTxnControl responds to a BEGIN, COMMIT, ROLLBACK or savepoint command without a server,
-// and sets the session's transaction status. The caller must have checked the batch with
-// isSingleParameterlessCommand.
-func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
+// respondToTxnControl responds to a BEGIN, COMMIT, ROLLBACK or savepoint command without a server.
+// The caller must have checked the batch with isSingleParameterlessCommand, and applied it to the transaction.
+func (s *session) respondToTxnControl(b *batch, tag string) error {
 	c := &s.cycle
-	if status == wire.Idle {
-		s.optimistic, s.recordedTxn, s.portalPurposes = false, recordedTxn{}, nil
-	} else {
-		entryText := s.batchTextToRecord(&b.class)
+	if s.txn.IsOpen() {
+		entry := s.batchEntry(&b.class)
 		s.linkMessagesToPortals(b)
-		s.recordedTxn.recordBatch(s, entryText)
+		s.txn.Record().AddBatch(entry, c.portalEvents())
+	} else {
+		s.portalPurposes = nil
 	}
 	reply := func(typ byte) {
 		s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) })
@@ -136,8 +136,7 @@ func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	s.clientIn.Consume(c.batchLen)
 	c.nextPending, c.batchLen = len(c.steps), 0
 	if b.leadingBegin {
-		s.txnStatus = status
 		return s.flushToClient()
 	}
-	return s.sendReadyForQuery(status)
+	return s.sendReadyForQuery()
 }

@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -90,7 +91,7 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 // runs more statements. It sets up the connection for those statements, and leaves the transaction
 // failed.
 func (s *session) setUpConnInFailedTxn() error {
-	if s.txnStatus != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
+	if s.txn.ServerStatus() != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
 		return nil
 	}
 	text, class, err := s.leadingCommitOrRollback()
@@ -100,7 +101,7 @@ func (s *session) setUpConnInFailedTxn() error {
 	if class.Reason != route.ReasonSavepoint {
 		text = []byte("ROLLBACK AND CHAIN")
 	}
-	if err := s.recoverFailedTxn(string(text)); err != nil || s.txnStatus != wire.InTx {
+	if err := s.recoverFailedTxn(string(text)); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
 	}
 	err = s.prepareStatementsReferencedInSQL()
@@ -120,11 +121,14 @@ func (s *session) setUpConnInFailedTxn() error {
 
 // recoverFailedTxn runs the given ROLLBACK TO SAVEPOINT or ROLLBACK AND CHAIN command to make a
 // failed transaction usable again. The resulting parameter changes are reported to the client.
-func (s *session) recoverFailedTxn(text string) (err error) {
-	s.txnStatus, err = s.queryTxnStatus(func() {
+func (s *session) recoverFailedTxn(text string) error {
+	status, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
 		s.queueExtendedQuery(text)
 	})
+	if err == nil {
+		s.txn.ServerReported(status)
+	}
 	s.cycle.paramReported = s.cycle.paramReported || s.deferred.params != nil
 	return err
 }
@@ -136,7 +140,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	switch mustStay := s.hasStateBeyondTxn(); {
 	case mustStay && (!b.class.Multi || !s.batchMayReadRows(b)) && b.complete:
 		return nil
-	case mustStay, s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
+	case mustStay, s.startsWithLongMessage(b, wire.Query) && s.txn.Record().MayHaveSavepoints(),
 		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
 		return s.awaitCurrentTxnFollower(s.describeTxnRead())
 	case !b.class.Multi:
@@ -151,10 +155,10 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 		s.rollBackFailedFollowerTxn()
 		return nil
 	}
-	if err := s.recoverFailedTxn(string(text)); err != nil || s.txnStatus != wire.InTx {
+	if err := s.recoverFailedTxn(string(text)); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
 	}
-	s.recordedTxn.appendRecordedStatement(recordedStatement{text: string(text)})
+	s.txn.Record().Add(txn.CommandEntry(string(text)))
 	movable, err := s.canMoveTxn(b)
 	if err == nil && movable {
 		err = s.moveTxnToLeader(b)
@@ -187,35 +191,60 @@ var errCommitAfterAbort = &wire.Error{
 	Code: sqlstate.InFailedTransaction, Message: "cannot commit, because a query that the proxy ran in this transaction has failed",
 }
 
+// forceTxnFailure puts the open transaction into the failed state.
+func (s *session) forceTxnFailure() {
+	if s.serverConn == nil {
+		s.txn.Lose(nil)
+		s.txn.Fail()
+		return
+	}
+	var status byte
+	err := s.runInternalQueries(func() error {
+		s.ensureServerWriteBuffer()
+		// Describing a missing statement fails without side effects.
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
+		s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S'})
+		err := s.sendSyncAndWait()
+		status = s.cycle.internalStatus
+		return err
+	})
+	if err != nil || status != wire.Failed {
+		s.discardConn()
+		s.txn.Lose(nil)
+	}
+	s.txn.Fail()
+}
+
 // reportAbortedTxn adds the error of an internal query that has aborted the transaction to the batch's response. With a
 // later request, a driver that rolls back to its last savepoint would undo a statement that it took for successful.
 func (s *session) reportAbortedTxn() {
-	if s.txnLostErr != nil && s.serverConn != nil {
-		s.clientOut.appendMessage(s.serverConn, s.txnLostErr.Append)
-		s.txnLostErr, s.txnStatus, s.cycle.readyStatus = nil, wire.Failed, wire.Failed
-		s.abortedByProxy = true
+	if s.txn.HasUnreportedError() && s.serverConn != nil {
+		s.clientOut.appendMessage(s.serverConn, s.txn.ReportAbort().Append)
+		s.cycle.readyStatus = wire.Failed
 	}
 }
 
-// checkForAbortedTxn returns that error if the last batch ended with a Flush, so that reportAbortedTxn did not run.
-//
-// A driver can miss an error that follows its results, so a COMMIT of that transaction fails too. Drivers assume that a
-// failed COMMIT ends the transaction, so it becomes a lost one, if no other state is lost.
+// checkForAbortedTxn returns that error if reportAbortedTxn has not sent it, as after a batch that ended with a Flush. A
+// COMMIT fails even if it has.
 func (s *session) checkForAbortedTxn(b *batch) error {
-	s.abortedByProxy = s.abortedByProxy && s.txnStatus == wire.Failed
-	if s.abortedByProxy && b.class.Kind == route.Commit && s.serverConn != nil {
-		if s.hasStateBeyondTxn() {
-			return errCommitAfterAbort
+	switch {
+	case s.serverConn == nil:
+	case s.txn.MayHaveMissedAbort() && b.class.Kind == route.Commit:
+		return s.failCommit(errCommitAfterAbort)
+	case s.txn.HasUnreportedError():
+		if err := s.txn.TakeError(); b.class.Kind != route.Rollback {
+			return err
 		}
+	}
+	return nil
+}
+
+// failCommit responds to a COMMIT with an error. Drivers assume that a failed COMMIT ends the transaction, so its connection
+// is closed, if no other state is lost with it.
+func (s *session) failCommit(e *wire.Error) error {
+	if !s.hasStateBeyondTxn() {
 		s.discardConn()
-		s.txnLost, s.txnLostErr = true, errCommitAfterAbort
+		s.txn.End()
 	}
-	abortErr := s.txnLostErr
-	if abortErr == nil || s.serverConn == nil {
-		return nil
-	}
-	if s.txnLostErr = nil; b.class.Kind == route.Rollback {
-		return nil
-	}
-	return abortErr
+	return e
 }

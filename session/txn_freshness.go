@@ -1,13 +1,13 @@
 package session
 
 import (
-	"iter"
 	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -18,11 +18,11 @@ import (
 // ensureTxnIsFresh waits for the transaction's follower, or moves the transaction to the leader, if the
 // batch would otherwise read older data than the session requires.
 func (s *session) ensureTxnIsFresh(b *batch) (err error) {
-	if s.txnStatus != wire.InTx && !s.readOnly {
+	if s.txn.ServerStatus() != wire.InTx && !s.readOnly {
 		return nil
 	}
 	if !s.batchMayTakeSnapshot(b) {
-		if s.txnStatus != wire.InTx || s.recordedTxn.tookSnapshot() || !s.mayTakeUnusedSnapshot(b) {
+		if s.txn.ServerStatus() != wire.InTx || s.txn.Record().TookSnapshot() || !s.mayTakeUnusedSnapshot(b) {
 			return nil
 		}
 		if perStatement, err := s.hasPerStatementSnapshots(); perStatement || err != nil { // otherwise later reads use its snapshot
@@ -31,31 +31,18 @@ func (s *session) ensureTxnIsFresh(b *batch) (err error) {
 	}
 	switch {
 	case s.readOnly: // the session accepts stale reads, unless it has asked for an error
-		if s.policy.Spent == placement.FallbackError && (s.txnStatus != wire.Failed || b.class.Ends || s.mayRunCommandInPortal()) {
+		if s.policy.Spent == placement.FallbackError && (s.txn.ServerStatus() != wire.Failed || b.class.Ends || s.mayRunCommandInPortal()) {
 			err = s.ensureTxnSeesLatestCommits(b)
 		}
-	case s.needsFresherData():
+	case s.txn.Record().NeedsFresherData(s.policy):
 		err = s.awaitFollowerOrMoveTxnToLeader(b)
 	case readplan.ChecksEachSnapshot(s.policy) || s.batchMayReadAfterTxnEnds(b):
 		err = s.ensureTxnSeesLatestCommits(b)
 	}
-	if tr := &s.recordedTxn; err == nil {
-		tr.mayHaveSnapshot = true
-		tr.mayHaveRead = tr.mayHaveRead || (s.cycle.hasBind || s.cycle.hasExecute) && mayReadTables(&b.class)
+	if err == nil && s.txn.IsOpen() {
+		s.txn.Record().RecordSnapshot((s.cycle.hasBind || s.cycle.hasExecute) && txn.MayReadTables(&b.class))
 	}
 	return err
-}
-
-// mayTakeSnapshot reports whether a statement of this class may take a snapshot, and read with it
-// (PlannedStmtRequiresSnapshot in tcop/pquery.c). FETCH uses its cursor's.
-func mayTakeSnapshot(class *route.Class) bool {
-	return class.Kind != route.Empty && class.Kind != route.Own && mayEvaluateExpressions(class) && !class.Releases &&
-		(class.Reason != route.ReasonCursor || class.Opens)
-}
-
-// mayReadTables is like mayTakeSnapshot, but false for a query that only passes values to set_config.
-func mayReadTables(class *route.Class) bool {
-	return mayTakeSnapshot(class) && !(class.SetsOnly && class.Footprint.Known && class.Footprint.Count == 0)
 }
 
 // batchMayTakeSnapshot reports whether the batch may take a snapshot that a read will use.
@@ -69,10 +56,10 @@ func (s *session) batchMayTakeSnapshot(b *batch) bool {
 				return false
 			}
 			class := s.classifyStatement(st.stmt)
-			return mayTakeSnapshot(&class)
+			return txn.MayTakeSnapshot(&class)
 		})
 	}
-	return b.numStatements > 0 && mayTakeSnapshot(&b.class)
+	return b.numStatements > 0 && txn.MayTakeSnapshot(&b.class)
 }
 
 // mayTakeUnusedSnapshot reports whether the batch, or a query that the proxy runs for it, may take a snapshot
@@ -83,89 +70,7 @@ func (s *session) mayTakeUnusedSnapshot(b *batch) bool {
 
 // runsEarlierReader reports whether the batch may run what batchMayLeaveReader found in an earlier one.
 func (s *session) runsEarlierReader(b *batch) bool {
-	return s.recordedTxn.portalsMayRead && s.cycle.hasExecute && (b.class.Reason == route.ReasonCursor || b.class.Multi || s.usesPortalAcrossBatches())
-}
-
-// mayRunCommandInPortal reports whether the batch may execute what leavesCommandInPortal found in an earlier one.
-func (s *session) mayRunCommandInPortal() bool {
-	return s.commandInPortal && s.cycle.hasExecute && s.usesPortalAcrossBatches()
-}
-
-// batchMayReadRows reports whether any statement that the batch executes may read a table.
-func (s *session) batchMayReadRows(b *batch) bool { return s.batchExecutes(b, mayTakeSnapshot) }
-
-// batchExecutes reports whether the batch may execute a statement whose class satisfies a condition.
-func (s *session) batchExecutes(b *batch, condition func(*route.Class) bool) bool {
-	if !b.class.Multi && b.complete && b.numStatements > 0 && !s.mayRunCommandInPortal() { // the Query need not be classified again
-		return s.cycle.hasBind && condition(&b.class)
-	}
-	for class := range s.executedClasses(b) {
-		if condition(&class) {
-			return true
-		}
-	}
-	return false
-}
-
-// batchMayReadAfterTxnEnds reports whether the batch may end its transaction, and then read a table.
-func (s *session) batchMayReadAfterTxnEnds(b *batch) bool {
-	if !b.class.Ends && !s.mayRunCommandInPortal() {
-		return false
-	}
-	ended := false
-	for class := range s.executedClasses(b) {
-		if ended && mayTakeSnapshot(&class) {
-			return true
-		}
-		ended = ended || class.MayEndTransaction() && class.Reason != route.ReasonSavepoint
-	}
-	return false
-}
-
-// executedClasses yields the class of each statement that the batch executes, which the batch's class
-// does not tell for several statements. The zero class stands for statements that are not known.
-func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
-	return func(yield func(route.Class) bool) {
-		if s.mayRunCommandInPortal() && !yield(route.Class{}) {
-			return
-		}
-		for i := range s.cycle.steps {
-			switch st := &s.cycle.steps[i]; {
-			case st.typ == wire.Query:
-				text, _, _ := wire.CString(s.stepBody(st))
-				text, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
-				if !ok { // one may end the transaction, and another read
-					if yield(route.Class{}) {
-						yield(route.Class{})
-					}
-					return
-				}
-				for part := range route.Statements(text, s.syntax.standardStrings) {
-					if !yield(route.Classify(part, s.syntax.standardStrings, s.db.CatalogOrBuiltin())) {
-						return
-					}
-				}
-			case st.typ == wire.Bind && st.stmt != nil && !yield(s.classifyStatement(st.stmt)), st.typ == wire.FunctionCall && !yield(route.Class{}):
-				return
-			}
-		}
-		if !b.complete && !b.endsWithFlush {
-			yield(route.Class{})
-		}
-	}
-}
-
-// needsFresherData reports whether a read may need newer data than the transaction's follower has. That
-// is so if the session's token has advanced, or its consistency level has become stricter, since the
-// follower was chosen.
-func (s *session) needsFresherData() bool {
-	tr := &s.recordedTxn
-	// Usually neither the policy nor the token has changed. The recorded policy (tr.policy) is nil
-	// if the server began the transaction implicitly.
-	if s.policy == tr.policy && !tr.tokenAdvanced || tr.policy == nil {
-		return false
-	}
-	return tr.tokenAdvanced && s.policy.Remembers() || s.policy.Exceeds(tr.policy)
+	return s.txn.Record().PortalsMayRead() && s.cycle.hasExecute && (b.class.Reason == route.ReasonCursor || b.class.Multi || s.usesPortalAcrossBatches())
 }
 
 // ensureTxnSeesLatestCommits checks, for each new snapshot of a transaction on a follower, that the
@@ -174,7 +79,7 @@ func (s *session) needsFresherData() bool {
 func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	read := s.describeTxnRead()
 	// Usually the next snapshot is the transaction's first, and then any table may be read with it.
-	if took := s.recordedTxn.tookSnapshot(); s.txnStatus == wire.InTx && (took || s.onlyPrepares()) && !s.batchMayReadAfterTxnEnds(b) {
+	if took := s.txn.Record().TookSnapshot(); s.txn.ServerStatus() == wire.InTx && (took || s.onlyPrepares()) && !s.batchMayReadAfterTxnEnds(b) {
 		switch perStatement, err := s.hasPerStatementSnapshots(); {
 		case err != nil || took && !perStatement:
 			return err
@@ -185,11 +90,15 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	if current, err := s.isTxnFollowerCurrent(read, 0); current || err != nil {
 		return err
 	}
-	if p := s.unusedUnnamedPortal(); p != nil { // it is closed only if waiting does not help
+	// A move would cost the transaction that portal or its start time, so it is made only if waiting does not help.
+	unused := s.unusedUnnamedPortal()
+	if unused != nil || s.txn.Record().UsedStartTime() {
 		if current, err := s.isTxnFollowerCurrent(read, maxWaitToMove); current || err != nil {
 			return err
 		}
-		if err := s.closePortals(p); err != nil {
+	}
+	if unused != nil {
+		if err := s.closePortals(unused); err != nil {
 			return err
 		}
 	}
@@ -199,7 +108,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 		return s.awaitCurrentTxnFollower(read)
 	}
 	wait := maxWaitToMove
-	if s.recordedTxn.hasParameters() {
+	if s.txn.Record().HasParameters() {
 		wait = 0
 	}
 	if !s.reserveLeaderConnWithin(wait) {
@@ -231,10 +140,11 @@ func (s *session) awaitFollowerOutsideTxn(b *batch, read readplan.Read) (recreat
 	if !s.rollBackOnServer() {
 		return false, nil
 	}
+	s.txn.StartMove()
 	if err = s.awaitCurrentTxnFollower(read); err == errSnapshotOnFollower {
 		return false, nil
 	}
-	if s.rerunRecordedTxn(b) != nil { // also after a cancel, because the client may roll back to a savepoint
+	if s.replayTxn(b) != nil { // also after a cancel, because the client may roll back to a savepoint
 		s.discardConnAfterFailedBegin()
 		return false, nil
 	}
@@ -270,7 +180,7 @@ func (s *session) awaitCurrentTxnFollower(read readplan.Read) error {
 // and consistency level require. The transaction stays if the follower catches up in time, and
 // otherwise moves to the leader. If neither is possible, the result is errSnapshotOnFollower.
 func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
-	tr, conn := &s.recordedTxn, s.serverConn
+	record, conn := s.txn.Record(), s.serverConn
 	// The follower may have restarted between the session's last read there and the opening of this
 	// connection. In that case, first advance the token to cover that read.
 	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget()))
@@ -279,7 +189,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	if err != nil || r.why == placement.WhyStale {
 		return err
 	}
-	noSnapshot := tr.countReads() == 0 && !tr.mayHaveSnapshot
+	noSnapshot := !record.MayHaveSnapshot()
 	canStay := known && !r.onLeader && s.isReplayConfirmed(&r)
 	if !canStay && (noSnapshot && !s.isTxnFullyRecorded() || s.moveWouldBlockClient(b)) {
 		if err := s.awaitCurrentTxnFollower(read); err != nil {
@@ -293,11 +203,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 		}
 	}
 	if canStay {
-		if noSnapshot {
-			both := s.policy.Join(tr.policy)
-			tr.policy = &both
-		}
-		tr.tokenAdvanced = tr.tokenAdvanced && !s.policy.Remembers()
+		record.FollowerSatisfies(s.policy)
 		s.tracksReads = s.tracksReads || readplan.IsMonotonic(s.policy, r.onLeader, r.why)
 		return nil
 	}
@@ -316,31 +222,28 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	return s.moveTxnToLeaderForRead(b)
 }
 
-// hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its
-// own. It remembers the result once the transaction has run a query, and so cannot change its level.
+// hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its own. It may query the
+// follower.
 func (s *session) hasPerStatementSnapshots() (bool, error) {
-	tr := &s.recordedTxn
-	if tr.isolation != isolationUnknown {
-		return tr.isolation == isolationPerStatement, nil
+	record := s.txn.Record()
+	if perStatement, known := record.SnapshotPerStatement(); known {
+		return perStatement, nil
 	}
 	var level string
 	err := s.queryBeforeBatch(func() (err error) {
 		level, err = s.queryValue("SHOW transaction_isolation")
 		return err
 	})
-	perStatement := takesSnapshotPerStatement(level)
-	if level != "" && tr.tookSnapshot() {
-		if tr.isolation = isolationPerTransaction; perStatement {
-			tr.isolation = isolationPerStatement
-		}
+	if record.TookSnapshot() { // until then, the level can change
+		record.SetIsolation(level)
 	}
-	return perStatement, err
+	return txn.IsPerStatement(level), err
 }
 
 // errSnapshotOnFollower is returned when a transaction needs newer data than it can see on its
 // follower, and cannot move to the leader.
 var errSnapshotOnFollower = &wire.Error{
 	Code: sqlstate.ActiveTransaction, Message: "transaction cannot satisfy the requested token or consistency level",
-	Detail: "The transaction runs on a follower. It cannot move to the leader because it holds a snapshot or has run statements that cannot be repeated.",
+	Detail: "The transaction runs on a follower. It cannot move to the leader because it holds a snapshot, needs its start time, or has run statements that cannot be repeated.",
 	Hint:   "Set the token or the level with BEGIN or before the first query, or begin the transaction without READ ONLY.",
 }

@@ -4,20 +4,24 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A BEGIN without an isolation level uses default_transaction_isolation, which the leader's
-// configuration, the database or the role may set. Servers do not report this setting, so the proxy
-// queries the leader before it runs a transaction's reads outside a transaction block. Sessions
-// with the same login share the result.
+// A BEGIN without an isolation level uses default_transaction_isolation, which the leader's configuration, the database or the
+// role may set. Servers do not report this setting, and a follower has its own configuration. So the proxy queries the leader
+// before a transaction reads anywhere else. Sessions with the same login share the result.
 
-// isolationTTL is how long a default isolation level is cached. A server applies a reloaded
-// configuration with a similar delay.
-const isolationTTL = 100 * time.Millisecond
+const (
+	// isolationTTL is how long a default isolation level is cached. A server applies a reloaded configuration with a similar delay.
+	isolationTTL = 100 * time.Millisecond
+	// isolationRetry is how long sessions that need not wait for the leader leave it to an unanswered query.
+	isolationRetry = 5 * time.Second
+)
 
-// isolationCache caches the default isolation level per database and login. It is safe for
-// concurrent use.
+// isolationCache caches the default isolation level per database and login. It is safe for concurrent use.
 type isolationCache struct {
 	mu     sync.Mutex
 	levels boundedCache[isolationKey, isolationEntry]
@@ -26,90 +30,143 @@ type isolationCache struct {
 type isolationKey struct{ database, fingerprint string }
 
 type isolationEntry struct {
-	readCommitted bool
-	queriedAt     topology.Instant
-	generation    uint64 // the database's catalog generation at the time of the query
+	level      string // as SHOW prints it
+	queriedAt  topology.Instant
+	generation uint64           // the database's catalog generation at that time
+	askedAt    topology.Instant // when a query began that has had no answer, or 0
 }
 
-func (d *isolationCache) load(key isolationKey) (isolationEntry, bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	cached, ok := d.levels.entries[key]
-	return cached, ok
-}
-
-func (d *isolationCache) store(key isolationKey, cached isolationEntry) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.levels.put(key, cached, len(key.database)+len(key.fingerprint)+entryOverhead)
-}
-
-// takesSnapshotPerStatement reports whether an isolation level, as SHOW prints it, takes a new
-// snapshot for each statement.
-func takesSnapshotPerStatement(level string) bool {
-	return level == "read committed" || level == "read uncommitted"
-}
-
-// isReadCommitted reports whether the client's transaction, which has not begun on a server yet, is
-// known to run at READ COMMITTED.
-func (s *session) isReadCommitted() bool {
-	tr := &s.recordedTxn
-	if tr.isolation == isolationUnknown && s.defaultIsReadCommitted() {
-		tr.isolation = isolationPerStatement
+// lookUp returns the last known level, and whether it is current. If the caller should query the leader, it notes that. A caller
+// that is impatient does not wait for a leader that is slow to answer another session.
+func (c *isolationCache) lookUp(key isolationKey, generation uint64, now topology.Instant, impatient bool) (level string, current, query bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.levels.entries[key]
+	switch unanswered := now.Since(e.askedAt); {
+	case e.level != "" && e.generation == generation && now.Since(e.queriedAt) < isolationTTL:
+		return e.level, true, false
+	case e.askedAt == 0 || unanswered >= isolationRetry:
+		e.askedAt = now
+		c.putLocked(key, e)
+	case impatient && unanswered > isolationTTL:
+		return e.level, false, false
 	}
-	return tr.isolation == isolationPerStatement
+	return e.level, false, true
 }
 
-// defaultIsReadCommitted reports whether the session's default isolation level is READ COMMITTED or
-// READ UNCOMMITTED. It reports false if the level cannot be determined.
-func (s *session) defaultIsReadCommitted() bool {
-	if level, set := s.settings.Values["default_transaction_isolation"]; set {
-		return takesSnapshotPerStatement(level)
-	}
-	key := isolationKey{s.connSpec.login.Database, s.connSpec.fingerprint}
-	now := isolationEntry{queriedAt: topology.Now(), generation: s.db.Generation()}
-	last, known := s.srv.defaultIsolation.load(key)
-	known = known && last.generation == now.generation
-	// Use the cached value if it is fresh, or if refreshing it would mean waiting for a leader
-	// connection.
-	if known && now.queriedAt.Since(last.queriedAt) < isolationTTL || s.mustWaitForLeaderConn() {
-		return known && last.readCommitted
-	}
-	level, err := s.queryDefaultIsolation()
-	if err != nil {
-		return false
-	}
-	now.readCommitted = takesSnapshotPerStatement(level)
-	s.srv.defaultIsolation.store(key, now)
-	return now.readCommitted
+func (c *isolationCache) store(key isolationKey, e isolationEntry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.putLocked(key, e)
 }
 
-// queryDefaultIsolation returns default_transaction_isolation from a leader connection that has the
-// session's settings.
-func (s *session) queryDefaultIsolation() (level string, err error) {
+func (c *isolationCache) putLocked(key isolationKey, e isolationEntry) {
+	c.levels.put(key, e, len(key.database)+len(key.fingerprint)+entryOverhead)
+}
+
+const defaultIsolationSetting = "default_transaction_isolation"
+
+// defaultIsolation returns the session's default isolation level, and whether that is current. If the leader does not tell, it
+// is the last one known, or "". The session must hold no connection.
+func (s *session) defaultIsolation(readOnly bool) (level string, current bool) {
+	if level, set := s.settings.Values[defaultIsolationSetting]; set {
+		return level, true
+	}
+	key, poolFull := isolationKey{s.connSpec.login.Database, s.connSpec.fingerprint}, s.mustWaitForLeaderConn()
+	e := isolationEntry{queriedAt: topology.Now(), generation: s.db.Generation()}
+	level, current, query := s.srv.isolationLevels.lookUp(key, e.generation, e.queriedAt, readOnly || poolFull)
+	if !query {
+		return level, current
+	}
+	if e.level = s.queryDefaultIsolation(); e.level == "" {
+		return level, false
+	}
+	s.srv.isolationLevels.store(key, e)
+	return e.level, true
+}
+
+// queryDefaultIsolation returns default_transaction_isolation from a leader connection that has the session's settings, or "".
+// It does not wait for other clients.
+func (s *session) queryDefaultIsolation() (level string) {
 	leader := s.srv.board.View().Leader
 	if leader == topology.NoLeader {
-		return "", errLeaderChanged
+		return ""
 	}
+	queue, brief := s.readQueue, s.briefUse
+	s.readQueue, s.briefUse = readQueue{giveUp: s.giveUpSoon()}, true
 	conn, group, err := s.acquireConn(leader, true)
-	if err != nil {
-		return "", err
+	if s.readQueue, s.briefUse = queue, brief; err != nil {
+		return ""
 	}
-	s.setServerConn(conn, group, false)
-	status := s.txnStatus
-	s.txnStatus, s.onLeader = idleStatus, s.recordLeaderEpoch(leader)
-	defer func() { s.txnStatus = status }()
+	s.setServerConn(conn, group, s.recordLeaderEpoch(leader))
 	err = s.runInternalQueries(func() error {
 		if err := s.syncSettings(&batch{}); err != nil {
 			return err
 		}
-		level, err = s.queryValue("SHOW default_transaction_isolation")
+		level, err = s.queryValue("SHOW " + defaultIsolationSetting)
 		return err
 	})
-	if err != nil || level == "" {
+	if err != nil || !txn.IsIsolationLevel(level) {
 		s.discardConn()
-		return "", errLeaderChanged
+		return ""
 	}
 	s.releaseConn()
-	return level, nil
+	return level
+}
+
+// isReadCommitted reports whether the client's deferred transaction is known to run at READ COMMITTED.
+func (s *session) isReadCommitted() bool {
+	record := s.txn.Record()
+	if _, known := record.SnapshotPerStatement(); !known {
+		if level, current := s.defaultIsolation(record.Modes().ReadOnly); current && txn.IsPerStatement(level) {
+			record.SetIsolation(level)
+		}
+	}
+	perStatement, _ := record.SnapshotPerStatement()
+	return perStatement
+}
+
+// pinTxnIsolation gives a READ ONLY transaction that is about to begin on a follower the leader's default isolation level, unless
+// its BEGIN or the session names one. It returns false if that level needs the leader.
+func (s *session) pinTxnIsolation() bool {
+	record := s.txn.Record()
+	if _, set := s.settings.Values[defaultIsolationSetting]; set || record.Modes().Isolation != "" || s.readOnly || s.policy.Advise || s.policy.Guarantees().Leader {
+		return true
+	}
+	level, _ := s.defaultIsolation(true)
+	record.PinIsolation(level)
+	return level != "serializable"
+}
+
+// serveReadOnlyBegin runs a BEGIN READ ONLY that is not deferred.
+func (s *session) serveReadOnlyBegin(b *batch) error {
+	if !s.cycle.hasBind {
+		return s.serveRead(b)
+	}
+	control, valid := route.ParseControl([]byte(s.batchText()))
+	s.txn.ExpectOnFollower(control.Isolation, s.policy)
+	defer func() {
+		if !s.txn.IsOpen() {
+			s.txn.End()
+		}
+	}()
+	if valid && s.cycle.unexecutedPortals == 0 && !s.pinTxnIsolation() {
+		return s.serveWrite(b)
+	}
+	begin := followerBatch{Batch: txn.Batch{Entry: s.batchEntry(&b.class)}}
+	s.linkMessagesToPortals(b)
+	if err := s.serveRead(b); err != nil {
+		return err
+	}
+	if err := s.recordFollowerBatch(&begin); err != nil || s.txn.ServerStatus() != wire.InTx || s.onLeader {
+		return err
+	}
+	sql := s.txn.Record().PinIsolationSQL()
+	if sql == "" {
+		return nil
+	}
+	return s.queryAfterResponse(func() error {
+		_, err := s.queryValue(sql)
+		return err
+	})
 }

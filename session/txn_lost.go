@@ -16,14 +16,11 @@ import (
 // Unless the batch is a COMMIT, the transaction stays failed until the client ends it, so that its
 // remaining statements do not run outside a transaction.
 func (s *session) reportLostTxn(b *batch) error {
-	e := s.txnLostErr
-	s.txnLostErr = nil
-	status := byte(wire.Failed)
+	e := s.txn.TakeError()
 	if b.class.Kind == route.Commit {
-		s.txnLost = false
-		status = wire.Idle
+		s.txn.End()
 	}
-	return s.sendErrorAndReadyForQuery(e, status)
+	return s.sendErrorAndReadyForQuery(e)
 }
 
 // runBatchAfterTxnConnLoss runs a batch of a transaction whose connection was lost. It recreates a failed
@@ -31,19 +28,19 @@ func (s *session) reportLostTxn(b *batch) error {
 // for up to LeaderWait, because a server that went down has closed the other pooled connections
 // too.
 func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
-	s.txnLostErr = nil
+	_ = s.txn.TakeError() // the client is rolling back anyway
 	if b.class.Kind == route.Rollback || b.class.Kind == route.Commit {
 		if _, ok := s.parseTxnControl(b); ok {
 			return s.endLostTxn(b)
 		}
 	}
-	for deadline, rejections := time.Now().Add(s.srv.options().LeaderWait), 0; s.txnLost; {
+	for deadline, rejections := time.Now().Add(s.srv.options().LeaderWait), 0; s.txn.IsLost(); {
 		if err := s.recreateFailedTxn(b); isSettingsSyncError(err) {
 			rejections++
 		} else if err != nil {
 			return err
 		}
-		if s.txnLost && (s.cancelled || rejections == maxLeaderAttempts || time.Now().After(deadline) || s.task.Sleep(leaderRetryDelay)&reactor.Closed != 0) {
+		if s.txn.IsLost() && (s.cancelled || rejections == maxLeaderAttempts || time.Now().After(deadline) || s.task.Sleep(leaderRetryDelay)&reactor.Closed != 0) {
 			return &errTxnAborted
 		}
 	}
@@ -53,13 +50,13 @@ func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
 // endLostTxn responds to a plain ROLLBACK or COMMIT of a lost transaction. Neither may wait for a connection.
 func (s *session) endLostTxn(b *batch) error {
 	s.invalidateCatalogAfterDDL()
-	s.txnState = txnState{txnStatus: s.txnStatus}
+	s.txn.End()
 	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
-	return s.respondToTxnControl(b, "ROLLBACK", wire.Idle)
+	return s.respondToTxnControl(b, "ROLLBACK")
 }
 
 // recreateFailedTxn begins a transaction on the leader and makes it fail. If the new connection is
-// lost too, s.txnLost stays set.
+// lost too, the transaction stays lost.
 func (s *session) recreateFailedTxn(b *batch) error {
 	if s.readOnly {
 		return s.recreateFailedTxnOnFollower(b)
@@ -106,7 +103,7 @@ func (s *session) beginAndFailTxn(err error) error {
 		}
 		return &errTxnAborted
 	}
-	s.txnLost = false
+	s.txn.Arrive()
 	s.forceTxnFailure()
 	return nil
 }
@@ -123,7 +120,7 @@ func (s *session) rollBackFailedFollowerTxn() {
 	} else {
 		s.releaseConn()
 	}
-	s.txnLost = true
+	s.txn.Lose(nil)
 }
 
 // errTxnAborted is sent to a client whose transaction lost its connection, if the proxy cannot

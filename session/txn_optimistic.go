@@ -3,10 +3,9 @@ package session
 import (
 	"encoding/binary"
 	"errors"
-	"slices"
 	"strings"
 
-	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -19,12 +18,7 @@ import (
 // and runs outside a transaction block. At the first statement that needs a real transaction, the
 // proxy runs the recorded commands on a server.
 //
-// A transaction's writes may depend on its reads. So unless it is READ ONLY, each of its reads must
-// see every earlier commit, whatever the session's consistency level. Otherwise updates would be
-// lost.
-//
-// While such a read runs, s.txnStatus holds the server's status, which is idle. The client is still
-// told that it is in a transaction.
+// Such a read keeps no lock on its tables (txn_rewrites.go).
 
 // errNeedsTransaction reports that a server rejected a read that the proxy ran outside the client's
 // transaction, perhaps because the statement writes.
@@ -32,14 +26,14 @@ var errNeedsTransaction = errors.New("the statement must run inside the transact
 
 // mayDeferBegin reports whether the proxy may respond to a BEGIN of this class without a server.
 func (s *session) mayDeferBegin(class *route.Class) bool {
-	return s.txnStatus == wire.Idle && s.serverConn == nil && !s.txnLost && s.poolMode == ModeTransaction && !s.readOnly && !s.defaultSerializable &&
+	return !s.txn.IsOpen() && s.serverConn == nil && s.poolMode == ModeTransaction && !s.readOnly && !s.defaultSerializable &&
 		(class.Kind == route.BeginReadOnly || class.Kind == route.Begin && class.Plain)
 }
 
 // wouldDeferTxnStart reports whether a batch would begin an optimistic transaction: one that the
 // proxy does not begin on a server as long as it only reads. It ignores dry-run mode.
 func (s *session) wouldDeferTxnStart(b *batch) bool {
-	return s.mayDeferBegin(&b.class) && s.policy.Optimistic && s.policy.Level != placement.LevelLeader &&
+	return s.mayDeferBegin(&b.class) && s.policy.Optimistic && !s.policy.Guarantees().Leader &&
 		(b.class.Kind == route.Begin || s.policy.Remembers()) // READ ONLY needs a level with monotonic reads, or a later read could see older data on another follower
 }
 
@@ -47,29 +41,30 @@ func (s *session) wouldDeferTxnStart(b *batch) bool {
 // It returns true if it has responded.
 func (s *session) deferBegin(b *batch) (bool, error) {
 	optimistic := !s.policy.Advise && s.wouldDeferTxnStart(b)
-	if !optimistic && !b.leadingBegin {
+	readOnly := b.class.Kind == route.BeginReadOnly
+	mustDefer := b.leadingBegin || readOnly && s.mayDeferBegin(&b.class) && s.db.snapshots.existsOnFollower()
+	if !optimistic && !mustDefer {
 		return false, nil
 	}
 	control, ok := s.parseTxnControl(b)
-	if optimistic = optimistic && !control.Snapshot; !ok || !optimistic && !b.leadingBegin {
+	if optimistic = optimistic && !control.Snapshot; !ok || !optimistic && !mustDefer {
 		return false, nil
 	}
-	s.optimistic = true
-	s.recordedTxn = recordedTxn{policy: s.policy, readOnly: b.class.Kind == route.BeginReadOnly, needsServer: !optimistic}
-	return true, s.respondToTxnControl(b, control.Tag, wire.InTx)
+	s.txn.Defer(txn.Modes{ReadOnly: readOnly, Isolation: control.Isolation}, s.policy, !optimistic)
+	return true, s.respondToTxnControl(b, control.Tag)
 }
 
 // serveBatchInDeferredTxn serves a batch of a transaction that has not begun on any server yet. If the
 // batch needs a real transaction, serveBatchInDeferredTxn begins one on a server and returns false, and
 // the caller runs the batch.
 func (s *session) serveBatchInDeferredTxn(b *batch) (served bool, err error) {
-	if tag, status, ok := s.applyTxnControl(b); ok {
-		return true, s.respondToTxnControl(b, tag, status)
+	if tag := s.applyTxnControl(b); tag != "" {
+		return true, s.respondToTxnControl(b, tag)
 	}
 	if s.needsNoServer(b) {
 		return true, s.respondWithoutServer()
 	}
-	toLeader, conflicted := !s.recordedTxn.readOnly || s.txnStatus == wire.Failed, false
+	toLeader, conflicted := s.txn.MayWriteLater() || s.txn.Status() == wire.Failed, false
 	if s.mayReadOutsideTxn(b) {
 		if err := s.readOutsideTxn(b); err != errNeedsTransaction {
 			return true, err
@@ -86,33 +81,25 @@ func (s *session) serveBatchInDeferredTxn(b *batch) (served bool, err error) {
 	return false, s.beginTxnOnServer(b, toLeader)
 }
 
-// applyTxnControl returns the command tag and the next transaction status if the batch is a COMMIT,
-// ROLLBACK or savepoint command that the proxy can respond to. It updates the list of savepoints.
-func (s *session) applyTxnControl(b *batch) (tag string, status byte, ok bool) {
-	tr, class, failed := &s.recordedTxn, &b.class, s.txnStatus == wire.Failed
-	if class.Kind == route.Commit || class.Kind == route.Rollback {
-		control, ok := s.parseTxnControl(b)
-		if failed {
-			control.Tag = "ROLLBACK"
-		}
-		return control.Tag, wire.Idle, ok
+// applyTxnControl applies the batch to the transaction if it is a COMMIT, ROLLBACK or savepoint command that the proxy can
+// respond to, and returns its command tag. Otherwise it returns "".
+func (s *session) applyTxnControl(b *batch) (tag string) {
+	class := &b.class
+	if class.Savepoint != route.SavepointNone && s.isSingleParameterlessCommand(b) {
+		return s.txn.ExecuteSavepoint(class)
 	}
-	if class.Savepoint == route.SavepointNone || tr.needsServer || !s.isSingleParameterlessCommand(b) || !tr.canRecordStatement(s.batchText()) {
-		return "", 0, false
+	if class.Kind != route.Commit && class.Kind != route.Rollback {
+		return ""
 	}
-	newest := len(tr.savepoints) - 1
-	for newest >= 0 && tr.savepoints[newest] != class.Name {
-		newest--
+	control, ok := s.parseTxnControl(b)
+	if !ok {
+		return ""
 	}
-	switch {
-	case class.Savepoint == route.SavepointDefine && !failed:
-		tr.savepoints, tag = append(tr.savepoints, class.Name), "SAVEPOINT"
-	case class.Savepoint == route.SavepointRelease && !failed && newest >= 0:
-		tr.savepoints, tag = slices.Delete(tr.savepoints, newest, len(tr.savepoints)), "RELEASE"
-	case class.Savepoint == route.SavepointRollback && newest >= 0:
-		tr.savepoints, tag = tr.savepoints[:newest+1], "ROLLBACK"
+	if s.txn.Status() == wire.Failed {
+		control.Tag = "ROLLBACK"
 	}
-	return tag, wire.InTx, tag != ""
+	s.txn.End()
+	return control.Tag
 }
 
 // mayReadOutsideTxn reports whether the batch is a read that would give the same result if it ran
@@ -122,98 +109,57 @@ func (s *session) mayReadOutsideTxn(b *batch) bool {
 	if strings.Contains(s.searchPath, "pg_temp") { // current_schema() may create the temporary schema
 		return false
 	}
-	return s.txnStatus == wire.InTx && !s.recordedTxn.needsServer && s.policy.Level != placement.LevelLeader &&
-		b.complete && b.numStatements > 0 && isReadKind(class.Kind) && s.mayRunOnFollower(b) && !changesTxnState(class) &&
-		s.recordedTxn.canRecordStatement("") && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && s.isReadCommitted()
-}
-
-// changesTxnState reports whether a read may change state that its transaction would commit or roll
-// back.
-func changesTxnState(class *route.Class) bool {
-	return class.Sets != "" || class.Local || class.Pin != route.PinNone || class.Frees != route.PinNone ||
-		class.Prepared != route.PreparedNone || class.Dynamic || class.Opens || class.Temporary || class.Schema
+	return s.txn.MayReadOutside(class) && !s.policy.Guarantees().Leader && b.complete && b.numStatements > 0 && isReadKind(class.Kind) &&
+		s.mayRunOnFollower(b) && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && !s.shouldKeepLocks(b) && s.isReadCommitted()
 }
 
 // readOutsideTxn runs a read outside any transaction block, for a client whose transaction has not
 // begun on a server yet.
 func (s *session) readOutsideTxn(b *batch) error {
-	policy, entryText := s.policy, s.batchTextToRecord(&b.class)
+	policy, entry, tables := s.policy, s.batchEntry(&b.class), s.tablesRead(b)
 	s.linkMessagesToPortals(b)
-	if !s.recordedTxn.readOnly {
-		s.policy = s.recordedTxn.policyForReads(policy)
-	}
-	s.txnStatus = wire.Idle
+	s.policy = s.txn.PolicyForRead(policy)
+	known := s.latestKnownCommit()
 	err := s.serveRead(b)
 	s.policy = policy
 	if _, isClientErr := asNonFatalError(err); isClientErr && s.serverConn != nil {
 		s.releaseConn()
 	}
-	switch {
-	case err != nil: // the caller reports the error and fails the transaction
-		s.txnStatus = wire.InTx
-	case s.txnStatus == wire.Idle:
-		s.txnStatus = s.clientTxnStatus(wire.Idle)
-		if s.txnStatus == wire.InTx {
-			s.recordedTxn.recordBatch(s, entryText)
-		}
+	if err == nil && s.txn.Status() == wire.InTx {
+		s.txn.Record().AddBatch(entry, s.cycle.portalEvents())
+		s.txn.Record().RecordRead(&tables, max(1, known.LSN, s.plan.LevelPosition().LSN, s.cycle.lsn))
 	}
 	return err
-}
-
-// policyForReads returns the policy for the reads of a transaction that may write.
-func (tr *recordedTxn) policyForReads(p *placement.Policy) *placement.Policy {
-	if tr.readsPolicyBase != p {
-		raised := p.ForWritingTransaction()
-		tr.readsPolicyBase, tr.readsPolicy = p, &raised
-	}
-	return tr.readsPolicy
-}
-
-// txnMayWriteLater reports whether the current read belongs to a transaction that may write.
-func (s *session) txnMayWriteLater() bool { return s.optimistic && !s.recordedTxn.readOnly }
-
-// clientTxnStatus converts the transaction status that a server reported into the status to send to
-// the client.
-func (s *session) clientTxnStatus(status byte) byte {
-	switch {
-	case !s.optimistic:
-		return status
-	case s.cycle.failed:
-		return wire.Failed
-	default:
-		return wire.InTx
-	}
 }
 
 // beginTxnOnServer begins the client's transaction on a server, after the proxy has deferred it.
 // The transaction gets the status that the client last saw. If this fails, the transaction stays
 // deferred, so that the client can roll back without a server.
 func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
-	status := s.txnStatus
-	s.optimistic, s.txnStatus = false, wire.Idle
-	if toLeader {
+	failed := s.txn.Status() == wire.Failed
+	if toLeader || !s.pinTxnIsolation() {
 		err = s.beginTxnOnLeader(b)
 	} else {
 		err = s.beginTxnOnFollower(b)
 	}
-	if err != nil {
-		s.optimistic, s.txnStatus = true, status
-		return err
-	}
-	if status == wire.Failed {
+	if err == nil && failed {
 		if s.forceTxnFailure(); s.serverConn == nil {
-			s.optimistic, s.txnLost = true, false
-			return &errTxnAborted
+			err = &errTxnAborted
 		}
 	}
-	return nil
+	if err != nil {
+		s.txn.DeferAgain()
+	}
+	return err
 }
 
-// beginTxnOnFollower begins a deferred READ ONLY transaction on a server, by running its recorded
-// statements. It chooses the node as it would for a read of the whole database, so the node may be
+// beginTxnOnFollower begins a deferred READ ONLY transaction on a server, by replaying its
+// record. It chooses the node as it would for a read of the whole database, so the node may be
 // the leader.
 func (s *session) beginTxnOnFollower(b *batch) error {
-	s.recordedTxn.policy, s.recordedTxn.tokenAdvanced, s.readConflicted = s.policy, false, false
+	s.txn.StartMove()
+	s.txn.Record().ChooseFollower(s.policy)
+	s.readConflicted = false
 	for t := (readAttempts{count: 1}); ; t.count++ {
 		r, err := s.chooseNodeForAttempt(nil, &t)
 		if err != nil {
@@ -235,7 +181,7 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 			continue
 		}
 		if err = s.syncSettings(b); err == nil {
-			err = s.rerunRecordedTxn(b)
+			err = s.replayTxn(b)
 		}
 		if err == nil {
 			return nil
@@ -270,47 +216,4 @@ func (s *session) usesPortalAcrossBatches() bool {
 		}
 	}
 	return unfinished
-}
-
-// usesTxnStartTime reports whether the current batch may use the transaction's start time, as now()
-// does. That time must be the same for the whole transaction.
-func (s *session) usesTxnStartTime(class *route.Class) bool {
-	if class.Timed {
-		return true
-	}
-	var scan textScan
-	for i := range s.cycle.steps {
-		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && route.Timely(s.syntax.masked(s.stepBody(st))):
-			return true
-		case st.typ == wire.Bind && st.stmt != nil:
-			if text, ok := scan.next(st.stmt); !ok || route.Timely(s.syntax.masked(text)) || bindsTxnStartTime(s.stepBody(st)) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// bindsTxnStartTime reports whether a Bind message has a parameter such as 'now'.
-func bindsTxnStartTime(bind []byte) bool {
-	_, rest, _ := wire.CString(bind)
-	_, rest, _ = wire.CString(rest)
-	if len(rest) < 2 {
-		return false // the server will reject the malformed message
-	}
-	const longest = 200 // a longer value is not a date, and prose often contains words like "now"
-	rest = rest[min(len(rest), 2+2*int(binary.BigEndian.Uint16(rest))):]
-	if len(rest) < 2 {
-		return false
-	}
-	count, rest := binary.BigEndian.Uint16(rest), rest[2:]
-	for ; count > 0 && len(rest) >= 4; count-- {
-		size := min(max(0, int(int32(binary.BigEndian.Uint32(rest)))), len(rest)-4)
-		if size <= longest && route.TimelyValue(rest[4:4+size]) {
-			return true
-		}
-		rest = rest[4+size:]
-	}
-	return false
 }

@@ -3,23 +3,23 @@ package session
 import (
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // Drivers leave unfinished portals that the application no longer uses. Such a portal would keep its transaction on
 // the follower, and its snapshot may block the replay that the transaction then waits for.
 
-// portalsClosedFirst returns the unfinished portals that the batch begins by closing, as pgjdbc's batches do. They are
-// those of reads, and of set_config with given values. A move would repeat other statements for the rows that were left.
-func (s *session) portalsClosedFirst() (closed []*portal) {
+// portalsClosedFirst returns the unfinished portals that the batch begins by closing, as pgjdbc's batches do.
+func (s *session) portalsClosedFirst() (closed []*txn.Portal) {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		if st.typ != wire.Close || st.form != formNormal {
 			break
 		}
 		name, _, _ := wire.CString(s.stepBody(st)[1:])
-		p := s.recordedTxn.findPortal(string(name))
-		if st.targetType == 'P' && p != nil && !p.completed && (p.entry.text == readPlaceholder || p.entry.bound != nil) && !slices.Contains(closed, p) {
+		p := s.txn.Record().FindPortal(string(name))
+		if st.targetType == 'P' && p != nil && p.IsAbandonable() && !slices.Contains(closed, p) {
 			closed = append(closed, p)
 		}
 	}
@@ -28,23 +28,23 @@ func (s *session) portalsClosedFirst() (closed []*portal) {
 
 // unusedUnnamedPortal returns the unnamed portal if it has been executed in part, as by asyncpg's fetchrow and pgjdbc's
 // setMaxRows, and the batch neither uses nor replaces it. No message tells whether the client will use it again.
-func (s *session) unusedUnnamedPortal() *portal {
-	if p := s.recordedTxn.findPortal(""); p != nil && p.started && !p.completed && s.firstUseOfUnnamedPortal() == portalUnused {
+func (s *session) unusedUnnamedPortal() *txn.Portal {
+	if p := s.txn.Record().FindPortal(""); p != nil && p.IsSuspended() && s.firstUseOfUnnamedPortal() == portalUnused {
 		return p
 	}
 	return nil
 }
 
 // closePortals closes portals of the transaction before the batch is sent. A second Close of a portal is not an error.
-func (s *session) closePortals(portals ...*portal) error {
+func (s *session) closePortals(portals ...*txn.Portal) error {
 	if len(portals) == 0 {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
 		s.ensureServerWriteBuffer()
 		for _, p := range portals {
-			s.recordedTxn.removePortal(p.name)
-			s.serverOut = wire.AppendClosePortal(s.serverOut, p.name)
+			s.txn.Record().ClosePortal(p.Name())
+			s.serverOut = wire.AppendClosePortal(s.serverOut, p.Name())
 			s.cycle.trackInternalMessage(step{typ: wire.Close})
 		}
 		return s.sendSyncAndWait()

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -35,7 +34,7 @@ func (s *clientSettings) hasSetVariable(name string) bool {
 // statements. RESET defines a custom setting. It returns nil in a failed transaction, where that would fail.
 func (s *session) defineShownVariablesSQL(b *batch) (queries []string) {
 	for _, name := range b.shownVariables {
-		if s.txnStatus != wire.Failed && slices.Contains(showableVariables, name) && !s.hasSetVariable(name) {
+		if s.txn.ServerStatus() != wire.Failed && slices.Contains(showableVariables, name) && !s.hasSetVariable(name) {
 			queries = append(queries, "RESET "+variable.Prefix+name)
 		}
 	}
@@ -124,7 +123,9 @@ func (s *session) setVariables(all []variable.Assignment) error {
 		if err := s.importToken(v.Value); err != nil {
 			return err
 		}
-		s.recordedTxn.tokenAdvanced = s.recordedTxn.tokenAdvanced || s.tokenState.Token() != before
+		if s.tokenState.Token() != before {
+			s.txn.RecordNewToken()
+		}
 	}
 	return nil
 }
@@ -135,21 +136,11 @@ var errNoStalenessBound = &wire.Error{
 	Hint: "Set lsnproxy.staleness first, to a time such as 500ms or a size such as 16MB.",
 }
 
-// txnPolicyScope holds the read policy that results from lsnproxy.* settings changed in the current
-// transaction.
-type txnPolicyScope struct {
-	policy    *placement.Policy // nil if the transaction has set no variable
-	strictest *placement.Policy // the strictest policy that the transaction has had
-}
-
 // chooseBatchPolicy sets s.policy to the policy of the transaction or session, modified by the
 // batch's hints and SET commands. Hints on COMMIT, ROLLBACK and savepoint commands are ignored, so
 // that an invalid hint cannot block them.
 func (s *session) chooseBatchPolicy(b *batch) error {
-	if s.txnScope.policy != nil && s.txnStatus == wire.Idle {
-		s.txnScope = txnPolicyScope{}
-	}
-	s.policy = cmp.Or(s.txnScope.policy, s.sessionPolicy)
+	s.policy = s.txn.Policy(s.sessionPolicy)
 	class := &b.class
 	if b.hints != nil && class.Kind != route.Commit && class.Kind != route.Rollback && class.Reason != route.ReasonSavepoint {
 		b.setsPolicy = class.Kind == route.Begin || class.Kind == route.BeginReadOnly
@@ -159,36 +150,29 @@ func (s *session) chooseBatchPolicy(b *batch) error {
 	}
 	if class.Owns != "" && s.cycle.hasBind { // validate the values before the server accepts them
 		b.setsPolicy = true
-		s.policy = cmp.Or(s.txnScope.policy, s.sessionPolicy)
+		s.policy = s.txn.Policy(s.sessionPolicy)
 		return s.setVariables(variablesSetBy(class))
 	}
 	return nil
 }
 
-// saveTxnPolicy keeps the policy that a batch has set until the transaction ends. The proxy does
-// not track which values a rollback to a savepoint restores, so after a possible rollback it uses
-// the strictest policy that the transaction has had. After a possible RESET ALL, the policy is at
-// least as strict as the initial one.
+// saveTxnPolicy keeps the policy that a batch has set until the transaction ends. After a possible RESET ALL,
+// the policy is at least as strict as the initial one.
 func (s *session) saveTxnPolicy(b *batch) {
-	if s.txnStatus != wire.InTx {
+	if s.txn.Status() != wire.InTx {
 		return
 	}
 	class := &b.class
 	if b.setsPolicy {
-		s.setTxnPolicy(s.policy)
+		s.txn.SetPolicy(s.policy, s.sessionPolicy)
 	}
 	if s.cycle.hasBind && route.HasSetting(class.Resets, route.AllSettings) {
-		both := cmp.Or(s.txnScope.policy, s.sessionPolicy).Join(s.basePolicy)
-		s.setTxnPolicy(&both)
+		both := s.txn.Policy(s.sessionPolicy).Join(s.basePolicy)
+		s.txn.SetPolicy(&both, s.sessionPolicy)
 	}
 	if class.Reason == route.ReasonSavepoint || class.Chain || class.Multi && (class.Ends || !b.setsPolicy) {
-		s.txnScope.policy = s.txnScope.strictest
+		s.txn.RevertPolicy()
 	}
-}
-
-func (s *session) setTxnPolicy(p *placement.Policy) {
-	strictest := p.Join(cmp.Or(s.txnScope.strictest, s.sessionPolicy))
-	s.txnScope = txnPolicyScope{p, &strictest}
 }
 
 // applyQueriedVariable applies the value of a proxy variable, as queried from the server, to the

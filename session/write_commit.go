@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -63,10 +64,17 @@ func (s *session) recordCommandTag(msg []byte) {
 		return
 	}
 	var committed bool
-	committed, c.block = mayHaveCommitted(tag, c.block, s.txnStatus)
+	committed, c.block = mayHaveCommitted(tag, c.block, s.txn.ServerStatus())
 	if committed {
 		c.commit = commitReported
 	}
+}
+
+// batchEndedTxn reports whether the command tags show that the batch has ended a transaction. The tag ROLLBACK alone
+// does not, because it may be that of a rollback to a savepoint.
+func (s *session) batchEndedTxn() bool {
+	c := &s.cycle
+	return c.sawCommit || c.sawRollback && (c.class.Chain || c.block == blockBegun)
 }
 
 // recordReportedCommit records a commit that a command tag has indicated, before the client learns
@@ -106,9 +114,7 @@ func (s *session) recordNotification() {
 // recordDDL records that the current transaction may have created, changed or dropped database
 // objects.
 func (s *session) recordDDL(class *route.Class) {
-	s.ranDDL = s.ranDDL || class.Schema
-	s.ranDDLOrDrop = s.ranDDLOrDrop || class.Schema || class.Drop
-	if s.ranDDLOrDrop {
+	if s.txn.RecordDDL(class); s.txn.MayHave(txn.DDLOrDrop) {
 		s.db.RecordDDL()
 		if class.Native {
 			s.db.MarkNativeFunctions()
@@ -119,11 +125,11 @@ func (s *session) recordDDL(class *route.Class) {
 // invalidateCatalogAfterDDL invalidates the catalog if the transaction that has just ended may have run DDL.
 func (s *session) invalidateCatalogAfterDDL() {
 	s.invalidateCatalogIfRanDDL()
-	s.ranDDL, s.ranDDLOrDrop = false, false
+	s.txn.ForgetDDL()
 }
 
 func (s *session) invalidateCatalogIfRanDDL() {
-	if s.ranDDL {
+	if s.txn.MayHave(txn.DDL) {
 		s.ddlCatalogLoad = s.db.Invalidate()
 	}
 }

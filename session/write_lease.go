@@ -177,7 +177,7 @@ func (ls *loopState) closeRevokedLeaderConns(epoch uint64) int {
 			continue
 		}
 		remaining++
-		idle := !x.isBusy() && x.txnStatus == wire.Idle
+		idle := !x.isBusy() && !x.txn.IsOpen()
 		if idle || x.dedicatedTask || !x.mayContinueOnLeader() || x.srv.board.View().Nodes[x.serverConn.Node].State == topology.Down {
 			x.interruptConn(errLeaderChanged)
 		}

@@ -48,7 +48,7 @@ const minMessagesSetting = "client_min_messages"
 // cancelled without a warning. It is called only with Options.SyncCommits.
 func (s *session) recordCommitRisks() {
 	conn := s.serverConn
-	if s.txnStatus == wire.Idle {
+	if !s.txn.IsOnServer() {
 		s.txnMaySuppressWarnings = false
 	}
 	// A cancel request for the previous batch may still be on its way.
@@ -98,11 +98,11 @@ func (s *session) reportsCommit(msg, following []byte) (reports, known bool) {
 		return false, true
 	}
 	tag, _, _ := wire.CString(wire.Body(msg))
-	committed, block := mayHaveCommitted(tag, c.block, s.txnStatus)
+	committed, block := mayHaveCommitted(tag, c.block, s.txn.ServerStatus())
 	if committed || string(tag) == "PREPARE TRANSACTION" {
 		return true, true
 	}
-	if inBlock := block == blockBegun || block == blockUnchanged && s.txnStatus != wire.Idle; inBlock || st.typ != wire.Query {
+	if inBlock := block == blockBegun || block == blockUnchanged && s.txn.IsOnServer(); inBlock || st.typ != wire.Query {
 		return false, true
 	}
 	// Of the statements in a Query, only the last one is committed before its CommandComplete

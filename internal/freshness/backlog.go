@@ -86,6 +86,7 @@ func (b *commitBacklog) addCommit(oid uint32, c *wal.Commit) {
 	if c.Invalidates || c.CreatesStorage || c.DropsStorage {
 		kept := *c
 		kept.Changes, kept.Relations, kept.Objects = slices.Clone(c.Changes), slices.Clone(c.Relations), slices.Clone(c.Objects)
+		kept.Dropped, kept.Locked = nil, nil
 		a.commits = append(a.commits, kept)
 		grown += commitSize + len(c.Changes) + (len(c.Relations)+len(c.Objects))/oidsPerUnit
 	}

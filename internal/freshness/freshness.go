@@ -9,7 +9,7 @@
 //
 // freshness.go has the lookups for reads, and tracker.go records commits. map.go and query.go build
 // maps, install.go and backlog.go install them while commits continue, and classify.go tells DDL
-// from the use of temporary tables.
+// from the use of temporary tables. rewrites.go finds the commits that a reader's lock would have held up.
 package freshness
 
 import (
@@ -57,6 +57,7 @@ type databaseCommitLSNs struct {
 	oid          uint32
 	offset       uint16
 	relations    *Map
+	mappedAt     lsn.LSN      // the map shows every commit up to this one
 	databaseWide monotonicLSN // the last commit that counts as a write to every table of the database
 	last         monotonicLSN // the last commit that wrote to the database
 
@@ -74,6 +75,7 @@ type Database struct {
 	tracker  *Tracker
 	observer Observer
 	binding  atomic.Pointer[databaseCommitLSNs] // nil until the database's OID and its map from files to tables are loaded
+	rewrites rewrites
 
 	// The other fields are protected by Tracker.mu.
 	// LSN up to which all catalog changes have been reported to the observer; used only while the

@@ -49,7 +49,7 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 		return false
 	}
 
-	b := &databaseCommitLSNs{run: r, oid: m.oid, offset: uint16(m.oid * 40503), relations: m}
+	b := &databaseCommitLSNs{run: r, oid: m.oid, offset: uint16(m.oid * 40503), relations: m, mappedAt: replayed}
 	change := m.findLastDDLCommit(a, replayed, &b.created)
 	changed := max(a.since, change.End)
 	if old == nil && (changed > d.reported || d.lastOID != 0 && d.lastOID != m.oid) {

@@ -52,11 +52,12 @@ const maxKeys = 256
 // Map maps each data file of one database to the tables and views whose contents can change when
 // the file is written. It is immutable.
 type Map struct {
-	oid     uint32
-	files   map[uint32]file
-	shared  map[uint32]fileKind
-	keys    []uint16
-	objects []uint32 // sorted OIDs of the permanent relations, and of the domains and their constraints
+	oid       uint32
+	files     map[uint32]file
+	shared    map[uint32]fileKind
+	keys      []uint16
+	tableKeys map[uint32]uint16 // the hash of the name of each table and view, by OID
+	objects   []uint32          // sorted OIDs of the permanent relations, and of the domains and their constraints
 
 	// opaque is a bit set, indexed by the hash of a relation's name. It marks the relations whose
 	// dependencies are not fully known, such as foreign tables and views that call user-defined
@@ -114,10 +115,13 @@ const (
 
 // newMap builds the map of a database from its relations.
 func newMap(oid uint32, relations []relation) *Map {
-	m := &Map{oid: oid, files: make(map[uint32]file, len(relations)), shared: make(map[uint32]fileKind)}
+	m := &Map{oid: oid, files: make(map[uint32]file, len(relations)), shared: make(map[uint32]fileKind), tableKeys: make(map[uint32]uint16)}
 	for i := range relations {
 		r := &relations[i]
 		m.objects = append(m.objects, r.oid)
+		if r.class == ordinaryRelation || r.class == otherAccess {
+			m.tableKeys[r.oid] = route.RelationKey(r.name)
+		}
 		switch r.class {
 		case domainObject:
 		case index:

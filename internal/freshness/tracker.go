@@ -103,6 +103,9 @@ func (t *Tracker) Start(at lsn.Position) {
 	r.last.raise(at.LSN)
 	r.decoded.raise(at.LSN)
 	t.shared = nil
+	for _, d := range t.databases {
+		d.rewrites.reset()
+	}
 	t.invalidateAllCatalogs(at, 0)
 	t.run.Store(r)
 }
@@ -130,6 +133,7 @@ func (t *Tracker) Record(c *wal.Commit) {
 		}
 		return
 	}
+	t.recordRewrites(c) // first, because the other two may drop the relation maps
 	scope := max(t.recordCommitForCluster(r, c), t.recordCommitForDatabase(r, c))
 	if scope == ScopeCluster {
 		r.clusterWide.raise(c.End)

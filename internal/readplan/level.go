@@ -51,9 +51,8 @@ func (p *Plan) findLevelPosition(v *topology.View, now topology.Instant) levelSt
 		if l.position, l.since = p.positionFromKnownCommits(v, now); l.since == 0 {
 			l.state = levelKnown
 		} else if p.maySpeculate(v) {
-			acked, _ := p.read.Shared.Acked.Latest()
 			decoded, _ := p.read.Cluster.Stream()
-			l.position, l.state = latestKnownCommit(v, acked, decoded), levelGuessed
+			l.position, l.state = p.read.Shared.LatestKnownCommit(v, decoded), levelGuessed
 		}
 	}
 	if l.state == levelNotStarted || l.state == levelAwaited {
@@ -121,14 +120,26 @@ func (p *Plan) latestCommitIfSoleProxy(v *topology.View, now topology.Instant) (
 		return lsn.Position{}, false
 	}
 	acked, unknownUntil := p.read.Shared.Acked.Latest()
-	return latestKnownCommit(v, acked, decoded), unknownUntil <= v.Nodes[v.Leader].Sampled
+	return latestCommit(v, acked, decoded), unknownUntil <= v.Nodes[v.Leader].Sampled
 }
 
-// latestKnownCommit returns the latest of the last acknowledged commit, the last commit in the leader's health check, and
-// the end of the decoded WAL stream.
-func latestKnownCommit(v *topology.View, acked, decoded lsn.Position) lsn.Position {
-	leader := &v.Nodes[v.Leader]
-	at := lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, v.Kept(acked))
+// LevelPosition returns the position that the read's level has required, before it was lowered to the read's tables. It is zero
+// if the plan did not get that far.
+func (p *Plan) LevelPosition() lsn.Position { return p.level.position }
+
+// LatestKnownCommit returns the latest of the last acknowledged commit, the last commit in the leader's health check, and the
+// end of the decoded WAL stream.
+func (s *Shared) LatestKnownCommit(v *topology.View, decoded lsn.Position) lsn.Position {
+	acked, _ := s.Acked.Latest()
+	return latestCommit(v, acked, decoded)
+}
+
+func latestCommit(v *topology.View, acked, decoded lsn.Position) lsn.Position {
+	at := v.Kept(acked)
+	if v.Leader != topology.NoLeader {
+		leader := &v.Nodes[v.Leader]
+		at = lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, at)
+	}
 	if decoded.Timeline == at.Timeline {
 		at.LSN = max(at.LSN, decoded.LSN)
 	}

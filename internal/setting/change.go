@@ -232,3 +232,19 @@ func takesEffectAtOnce(name string) bool {
 	}
 	return strings.Contains(name, ".")
 }
+
+// SetLocalQuery returns a query that gives settings values until the transaction ends. Its argument is the result of
+// ValuesQuery. The role comes last, because the others may need the privileges of the previous one.
+func SetLocalQuery(row string) string {
+	var calls, role []string
+	for field := range strings.FieldsSeq(row) {
+		name, value, isSet := ParseValueField(field)
+		call := "pg_catalog.set_config('" + name + "', " + textSQL(value) + ", true) IS NULL"
+		if name == "role" {
+			role = append(role, call)
+		} else if isSet {
+			calls = append(calls, call)
+		}
+	}
+	return "SELECT " + strings.Join(append(calls, role...), ", ")
+}

@@ -109,6 +109,7 @@ const (
 	standbyLock          = 0x00
 	standbyRunningXacts  = 0x10
 	standbyInvalidations = 0x20
+	standbyLockSize      = 12 // xl_standby_lock
 
 	heapInsert       = 0x00
 	heapDelete       = 0x10

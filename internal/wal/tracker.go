@@ -22,6 +22,7 @@ const recentChanges = 16
 // transaction is what one transaction or subtransaction has written so far.
 type transaction struct {
 	changes        []Change // may list a file more than once
+	locked         []uint32 // relation OIDs
 	database       uint32
 	incomplete     bool
 	createsStorage bool
@@ -33,7 +34,7 @@ type transaction struct {
 type transactionTracker struct {
 	open    map[uint64]*transaction
 	unused  []*transaction
-	changes int // total number of changes in all open transactions
+	changes int // total number of changes and locks in all open transactions
 
 	// last caches open[lastXID], because consecutive records often share a transaction.
 	last    *transaction
@@ -107,7 +108,10 @@ func (t *transactionTracker) applyRecord(rec *record, f *format) *Commit {
 			// Removes transactions that ended without an abort record.
 			t.removeTransactionsBefore(t.widenXID(le.Uint32(rec.data[16:]))) // oldestRunningXid
 			return nil
-		case kind == standbyLock, kind == standbyInvalidations:
+		case kind == standbyLock:
+			t.recordLocks(rec)
+			return nil
+		case kind == standbyInvalidations:
 			return nil
 		}
 	}
@@ -175,6 +179,19 @@ func (t *transactionTracker) applyPageWrite(rec *record) *Commit {
 	return c
 }
 
+// recordLocks records the ACCESS EXCLUSIVE locks that a transaction has acquired (xl_standby_locks in storage/standbydefs.h).
+func (t *transactionTracker) recordLocks(rec *record) {
+	if rec.xid == 0 { // a checkpoint repeats the locks of all transactions
+		return
+	}
+	c := byteCursor{data: rec.data}
+	tx := t.findOrAddTransaction(rec.xid)
+	for b := c.readArray(standbyLockSize); len(b) > 0; b = b[standbyLockSize:] {
+		tx.locked = append(tx.locked, le.Uint32(b[8:]))
+		t.changes++
+	}
+}
+
 func (t *transactionTracker) recordNewFile(xid uint32, file File) {
 	if xid != 0 {
 		t.findOrAddTransaction(xid).createsStorage = true
@@ -213,13 +230,18 @@ func (t *transactionTracker) applyCommit(rec *record, f *format) *Commit {
 	c.Invalidates, c.DropsStorage = !ok || len(done.invalidations) > 0, len(done.droppedFiles) > 0
 	t.endTransactionAndSubtransactions(&done, c)
 	c.Changes = mergeChanges(c.Changes)
+	slices.Sort(c.Locked)
+	c.Locked = slices.Compact(c.Locked)
+	for b := done.droppedFiles; len(b) > 0; b = b[fileLocatorSize:] {
+		c.Dropped = append(c.Dropped, parseFileLocator(b))
+	}
 	t.applyInvalidations(c, done.invalidations)
 	return c
 }
 
 func (t *transactionTracker) resetCommit(rec *record) *Commit {
 	c := &t.commit
-	*c = Commit{End: rec.end, Changes: c.Changes[:0], Relations: c.Relations[:0], Objects: c.Objects[:0]}
+	*c = Commit{End: rec.end, Changes: c.Changes[:0], Relations: c.Relations[:0], Objects: c.Objects[:0], Dropped: c.Dropped[:0], Locked: c.Locked[:0]}
 	return c
 }
 
@@ -242,7 +264,7 @@ func (t *transactionTracker) endTransaction(xid uint32, c *Commit) {
 		return
 	}
 	if c != nil {
-		c.Changes = append(c.Changes, tx.changes...)
+		c.Changes, c.Locked = append(c.Changes, tx.changes...), append(c.Locked, tx.locked...)
 		c.Database = cmp.Or(c.Database, tx.database)
 		c.Incomplete = c.Incomplete || tx.incomplete
 		c.CreatesStorage = c.CreatesStorage || tx.createsStorage
@@ -290,7 +312,7 @@ func (t *transactionTracker) removeTransactionsBefore(horizon uint64) {
 func (t *transactionTracker) remove(xid uint64, tx *transaction) {
 	delete(t.open, xid)
 	t.last = nil
-	t.changes -= len(tx.changes)
+	t.changes -= len(tx.changes) + len(tx.locked)
 	if cap(tx.changes) > recentChanges {
 		tx.changes = nil // do not keep a large slice in the free list
 	}

@@ -69,6 +69,11 @@ type Commit struct {
 	// CreatesStorage and DropsStorage report whether the transaction created or
 	// dropped a file of a relation that is not temporary.
 	CreatesStorage, DropsStorage bool
+	// Dropped lists the files that the transaction dropped. A rewrite or TRUNCATE drops the table's old file.
+	Dropped []File
+	// Locked has the OIDs of the relations on which the transaction held an ACCESS EXCLUSIVE lock, sorted and without
+	// duplicates. Weaker locks are not in the WAL.
+	Locked []uint32
 }
 
 // Config describes the WAL that a Decoder receives.

@@ -1,0 +1,83 @@
+package session
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// replayTxn begins a transaction that is moving on the session's server connection.
+func (s *session) replayTxn(b *batch) error {
+	record := s.txn.Record()
+	next := txn.Next{ReplacesUnnamedPortal: s.replacesUnnamedPortal(), TakesSnapshot: s.batchTakesSnapshot(&b.class)}
+	for step := range record.Replay(next) {
+		switch err := s.runReplayStep(&step); {
+		case err != nil:
+			return err
+		case s.txn.ServerStatus() == wire.InTx:
+		case s.cancelled:
+			return errCancelled
+		default:
+			return &connLostError{cause: errors.New("could not recreate the transaction")}
+		}
+	}
+	record.Replayed()
+	s.txn.Arrive()
+	return nil
+}
+
+func (s *session) runReplayStep(step *txn.Step) error {
+	queue := func() { s.queueReplayStep(step) }
+	if step.Kind == txn.TryInPortal || step.Kind == txn.EmptyPortal {
+		return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(queue) })
+	}
+	status, err := s.queryTxnStatus(queue)
+	s.txn.ServerReported(status)
+	return err
+}
+
+func (s *session) queueReplayStep(step *txn.Step) {
+	s.cycle.repeatsStatement = true
+	for _, sql := range s.clearSequenceStateBeforeTxn() {
+		s.queueQuery(sql)
+	}
+	if step.Kind == txn.RunSQL {
+		s.queueQuery(step.SQL)
+	} else {
+		stmt, bind := step.Portal.Bound()
+		name, body := step.Portal.Name(), stmt.ParseBody(s.serverConn.DatabaseOID)
+		switch step.Kind {
+		case txn.RunBound:
+			name = internalQueryName
+		case txn.EmptyPortal:
+			body = withoutRows(body, s.syntax.standardStrings)
+		}
+		s.queueQueryInPortal(name, body, bind)
+	}
+	if s.txn.IsOnServer() {
+		return
+	}
+	// The step is the BEGIN.
+	if sql := s.txn.Record().PinIsolationSQL(); sql != "" {
+		s.queueExtendedQuery(sql)
+	}
+	for _, sql := range s.restartTxnTimeoutSQL() {
+		s.queueExtendedQuery(sql)
+	}
+}
+
+// withoutRows turns the body of a query's Parse into that of a query with the same parameters and columns, which a server
+// neither plans nor runs.
+func withoutRows(body []byte, standardStrings bool) []byte {
+	text, types, _ := wire.CString(body)
+	return slices.Concat([]byte("SELECT * FROM ("), route.First(text, standardStrings), []byte("\n) AS finished WHERE false\x00"), types)
+}
+
+// batchTakesSnapshot reports whether the current batch is a single write that takes a snapshot
+// before it executes.
+func (s *session) batchTakesSnapshot(class *route.Class) bool {
+	return s.cycle.hasBind && class.Kind == route.Write && !class.Multi && class.Reason != route.ReasonUnreadable && txn.ParseMayTakeSnapshot(class)
+}
