@@ -29,7 +29,7 @@
 #
 # ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-session test-plain test-raced test-concurrency test-io-uring test-simulations test-nested test-clients race lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
+.PHONY: build install packages image clean demo test test-session test-plain test-raced test-concurrency test-simulations test-nested test-clients race lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
@@ -91,7 +91,7 @@ test:
 	scripts/install.sh gcc postgres pgbouncer
 	go list -race -test -export ./session ./cmd/lsnproxy $(RACED) >/dev/null
 	go list -test -export ./session $(PLAIN) >/dev/null
-	$(MAKE) -k -j3 test-session test-raced test-plain test-concurrency test-clients test-nested test-simulations test-io-uring
+	$(MAKE) -k -j3 test-session test-raced test-plain test-concurrency test-clients test-nested test-simulations
 
 # With the race detector everywhere, two cores are so busy that tests with timeouts fail. So make test
 # leaves it out for the PLAIN packages and session, except for the tests in which event loops and
@@ -125,11 +125,6 @@ test-simulations:
 	GOGC=400 nice $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)' ./election ./failover ./lagwatch
 	go test -vet=off -run '$(ALLOCATIONS)' ./reactor
 
-# The session tests that depend most on socket I/O run a second time on io_uring.
-IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$
-test-io-uring:
-	LSNPROXY_TEST_KERNEL=io_uring go test -vet=off -run '$(IO_URING)' ./session
-
 test-nested:
 	for m in $(NESTED); do GOGC=400 nice go -C $$m test -vet=off -timeout 12m ./... || exit 1; done
 
@@ -140,7 +135,6 @@ test-clients:
 
 torture: fuzz race
 	go test -race -tags torture -run '^TestTorture' -p 1 -timeout 3h -v ./...
-	LSNPROXY_TEST_KERNEL=io_uring go test -run '^TestScenes$$' ./session
 	go -C route/oracle test -timeout 3h -v -seed 0 -each 5000000
 
 FUZZTIME ?= 1m

@@ -618,10 +618,8 @@ engine:
   # per two CPUs, because the other ends of the connections need CPU time too, and a busier
   # loop is more efficient.
   #loops: 0
-  # The kernel interface of the event loops: epoll, or io_uring on Linux 6.1 and later. auto
-  # means epoll. If io_uring is forbidden, as in many containers, the proxy logs that and uses
-  # epoll. io_uring costs less CPU time with many clients, and about the same with few. See
-  # docs/performance.md.
+  # Has no effect: the event loops always use epoll. auto, epoll and io_uring are accepted;
+  # io_uring logs a warning.
   #kernel: auto
 
 # The proxy logs to standard error. It logs each state change of a server or of the proxy and

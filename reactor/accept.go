@@ -180,32 +180,15 @@ func dupSocket(raw syscall.RawConn) (fd int, err error) {
 
 // acceptOne accepts one connection, and sets its TCP options unless it inherited them.
 func (a *acceptor) acceptOne() (c *Conn, err error) {
-	switch ln := a.socket; {
-	case ln.loop != nil:
+	if ln := a.socket; ln.loop != nil {
 		c, err = ln.loop.poller.accept(ln)
-	case ln.buffered != nil && len(ln.buffered.accepted) > 0:
-		c, err = newAcceptedConn(ln.buffered.accepted[0])
-		ln.buffered.accepted = ln.buffered.accepted[1:]
-	default:
+	} else {
 		c, err = acceptSocket(ln.fd)
 	}
 	if err == nil && !c.unix && !(a.inheritsOptions && a.backlogDrained) {
 		_ = setTCPOptions(c.fd, a.loop.engine.options.Keepalive) // fails only if the connection is already dead
 	}
 	return c, err
-}
-
-// newAcceptedConn returns a detached Conn for a descriptor that was accepted without its peer's
-// address. If the peer is gone, it closes fd and returns ECONNABORTED.
-func newAcceptedConn(fd int) (*Conn, error) {
-	peer, err := unix.Getpeername(fd)
-	if err != nil { // the peer has already disconnected
-		unix.Close(fd)
-		return nil, unix.ECONNABORTED
-	}
-	c := &Conn{fd: fd}
-	c.remote, c.unix = toAddrPort(peer)
-	return c, nil
 }
 
 // acceptSocket accepts one connection from the listening socket ln and returns it detached.

@@ -184,8 +184,6 @@ func TestAcceptSurvivesDescriptorShortage(t *testing.T) {
 	}
 	defer ln.Close()
 	l := e.Loops()[0]
-	lowered := make(chan struct{})
-	l.Post(func() { <-lowered }) // io_uring uses the limit in force when the accept request was made
 	stop, err := e.Accept(ln, func(fd int, _ net.Addr) {
 		l.Post(func() {
 			s := &echoRunner{conn: adopt(t, l, fd)}
@@ -198,7 +196,6 @@ func TestAcceptSurvivesDescriptorShortage(t *testing.T) {
 	defer stop()
 	client := startChild(t, "crowd") // a separate process, since this one will have no free descriptor
 	free := useUpDescriptors(t)
-	close(lowered)
 	defer free()
 	client.writeLine(ln.Addr(), 1)
 	deadline := time.Now().Add(10 * time.Second)

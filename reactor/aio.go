@@ -10,9 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// aioWriter writes to several sockets with one system call, for loops that use epoll. It uses
-// io_submit(2), which containers allow. On sockets the call is not asynchronous: all writes have
-// finished when it returns.
+// aioWriter writes to several sockets with one system call. It uses io_submit(2), which containers
+// allow. On sockets the call is not asynchronous: all writes have finished when it returns.
 type aioWriter struct {
 	context  *aioRing // nil if io_submit is unavailable; each write then takes its own system call
 	blocks   [maxPendingWrites]iocb
@@ -132,3 +131,5 @@ func (a *aioWriter) submit(writes []pendingWrite) int {
 	a.context.collectWriteResults(writes)
 	return int(n)
 }
+
+func addressOf(b []byte) uint64 { return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(b)))) }

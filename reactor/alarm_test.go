@@ -11,28 +11,14 @@ import (
 // A poller's wait ends at its deadline, however earlier waits left the alarm set. An earlier call
 // of wake ends it at once.
 func TestWaitsEnd(t *testing.T) {
-	t.Run("epoll", func(t *testing.T) {
-		k, err := newEpoll()
-		if err != nil {
-			t.Fatal(err)
-		}
-		checkWaitsEnd(t, k)
-	})
-	t.Run("io_uring", func(t *testing.T) {
-		k, err := newUring()
-		if err != nil {
-			t.Skipf("no io_uring here: %v", err)
-		}
-		checkWaitsEnd(t, k)
-	})
-}
-
-func checkWaitsEnd(t *testing.T, k poller) {
+	k, err := newEpoll()
+	if err != nil {
+		t.Fatal(err)
+	}
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	defer k.close()
 	defer time.AfterFunc(20*time.Second, k.wake).Stop() // unblocks a wait that never ends
-	k.start()
 	wait := func(until int64, want bool) {
 		t.Helper()
 		if events, woken, err := k.wait(until, false); len(events) != 0 || woken != want || err != nil {

@@ -77,5 +77,3 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 		})
 	}
 }
-
-func TestSteadyStateByIOUring(t *testing.T) { TestSteadyStateAllocatesNothing(t) }

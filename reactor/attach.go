@@ -82,9 +82,6 @@ func (l *Loop) Attach(c *Conn) error {
 	// Assume that the socket is writable. It usually is, and the kernel would not report that until
 	// the next iteration of the loop.
 	c.ready = canWrite
-	if c.buffered != nil && len(c.buffered.unread) > 0 {
-		c.ready |= canRead
-	}
 	return nil
 }
 
@@ -119,11 +116,8 @@ func (l *Loop) freeConnSlot(k connKey) {
 func (c *Conn) Descriptor() int { return c.fd }
 
 // Whole reports whether all state of a detached connection is in its socket: it does not use TLS,
-// and this process buffers none of its input or output. Only then can another process take over the
-// socket.
-func (c *Conn) Whole() bool {
-	return c.tls == nil && (c.buffered == nil || len(c.buffered.unread)+len(c.buffered.unsent) == 0)
-}
+// and this process buffers none of its output. Only then can another process take over the socket.
+func (c *Conn) Whole() bool { return c.tls == nil && len(c.unsent) == 0 }
 
 // Detach removes the connection from its loop, so that it can be attached to another loop. No data
 // or readiness is lost. It cancels the callback registered with Conn.OnReady, and panics if a task

@@ -38,10 +38,10 @@ type Conn struct {
 	ready           readiness // readiness that the poller has reported and that has not been used up yet
 	nonpark         bool      // if set, Conn.Read returns ErrAgain instead of waiting for data
 	unix            bool
-	expectsResponse bool        // a response is due on this connection, so the loop counts it as a request in flight
-	isListener      bool        // the socket is a listening socket
-	tls             *TLS        // nil if the connection is not encrypted
-	buffered        *bufferedIO // unread and unsent data kept while the connection moves between loops, or nil
+	expectsResponse bool   // a response is due on this connection, so the loop counts it as a request in flight
+	isListener      bool   // the socket is a listening socket
+	tls             *TLS   // nil if the connection is not encrypted
+	unsent          []byte // while detached, the output that a write has accepted but the socket has not
 
 	onReady        Runner
 	onHangUp       func()
@@ -72,8 +72,6 @@ func (c *Conn) Unread() bool {
 	switch {
 	case c.fd < 0:
 		return false
-	case c.buffered != nil && len(c.buffered.unread) > 0:
-		return true
 	case c.loop == nil:
 		return hasUnreadBytes(c.fd)
 	}
@@ -213,11 +211,6 @@ func (c *Conn) readRaw(p []byte) (int, error) {
 		return 0, ErrAgain
 	}
 	c.countIOOperation()
-	if c.buffered != nil && len(c.buffered.unread) > 0 {
-		n := copy(p, c.buffered.unread)
-		c.buffered.unread = c.buffered.unread[n:]
-		return n, nil
-	}
 	n, more, errno := c.loop.poller.read(c, p)
 	switch {
 	case errno == unix.EAGAIN:
@@ -397,7 +390,7 @@ func (c *Conn) Close() error {
 	} else {
 		err = os.NewSyscallError("close", unix.Close(c.fd))
 	}
-	c.fd, c.ready, c.buffered = -1, 0, nil
+	c.fd, c.ready, c.unsent = -1, 0, nil
 	if l := c.loop; l != nil {
 		l.freeConnSlot(c.key)
 		c.resumeAfterClose()

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package reactor runs tasks on event loops over epoll or io_uring. It knows
-// nothing about PostgreSQL.
+// Package reactor runs tasks on event loops over epoll. It knows nothing about
+// PostgreSQL.
 //
 // A Loop is one goroutine that owns a set of connections and the tasks that
 // use them. One iteration of a loop is called a turn. A Task is sequential code
@@ -39,9 +39,8 @@
 //     connections and socket calls
 //   - accept.go, listener.go: listening sockets
 //   - tls.go: TLS on a loop
-//   - poller.go, alarm.go: the interface to epoll and io_uring, and its timer
+//   - poller.go, alarm.go: the loop's interface to the kernel, and its timer
 //   - epoll.go, epoll_write.go, aio.go: epoll, with writes batched by io_submit
-//   - uring.go, uring_accept.go, ring.go: io_uring
 //   - scheduler.go: cooperation with the Go scheduler
 //   - sched_batch.go: switching a busy loop's thread to SCHED_BATCH
 //

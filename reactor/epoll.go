@@ -18,8 +18,8 @@ const (
 	alarmSlot
 )
 
-// epoll is the default poller, available on every Linux. Each socket is registered once,
-// edge-triggered, for reading, writing and the peer's hang-up.
+// epoll implements poller. Each socket is registered once, edge-triggered, for reading, writing and
+// the peer's hang-up.
 type epoll struct {
 	fd             int
 	eventfd        int
@@ -69,16 +69,14 @@ func (k *epoll) close() {
 	unix.Close(k.fd)
 }
 
-func (k *epoll) start() {}
-
 func (k *epoll) attach(c *Conn) error {
 	if c.isListener {
 		return k.register(c.fd, unix.EPOLLIN|unix.EPOLLET|unix.EPOLLEXCLUSIVE, c.key)
 	}
 	err := k.register(c.fd, unix.EPOLLIN|unix.EPOLLOUT|unix.EPOLLRDHUP|unix.EPOLLET, c.key)
-	if err == nil && c.buffered != nil && len(c.buffered.unsent) > 0 {
-		k.partialWrites[c.key] = &partialWrite{fd: c.fd, remaining: c.buffered.unsent}
-		c.buffered.unsent = nil
+	if err == nil && len(c.unsent) > 0 {
+		k.partialWrites[c.key] = &partialWrite{fd: c.fd, remaining: c.unsent}
+		c.unsent = nil
 	}
 	return err
 }
@@ -92,8 +90,7 @@ func (k *epoll) register(fd int, events uint32, id connKey) error {
 
 func (k *epoll) detach(c *Conn) {
 	if t := k.flushQueuedWriteForConn(c); t != nil {
-		c.buffered = cmp.Or(c.buffered, &bufferedIO{})
-		c.buffered.unsent = t.remaining
+		c.unsent = t.remaining
 		delete(k.partialWrites, c.key)
 	}
 	_ = unix.EpollCtl(k.fd, unix.EPOLL_CTL_DEL, c.fd, nil) // fails only for a descriptor that is not registered

@@ -14,9 +14,11 @@ import (
 // iteration of the loop has several events to handle, small writes are queued and sent together at
 // the end of the iteration.
 
-// maxPendingWrites limits the number of queued writes, so that the first one is not delayed for
-// long.
-const maxPendingWrites = 32
+const (
+	maxPendingWrites   = 32      // limits the number of queued writes, so that the first one is not delayed for long
+	maxQueuedWriteSize = 4 << 10 // longer writes are sent at once, without a copy
+	minEventsToQueue   = 2       // in a loop iteration with fewer events than this, writes are sent at once instead of queued
+)
 
 // writeQueue holds data that the epoll poller has accepted for writing but not yet passed to the
 // sockets.

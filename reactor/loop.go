@@ -150,7 +150,6 @@ func (l *Loop) run() {
 	defer loopsRunning.Add(-1)
 	l.batchSched = newSchedPolicySwitcher()
 	defer l.batchSched.close()
-	l.poller.start()
 	l.runUntilStopped()
 }
 

@@ -6,17 +6,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// poller is the interface through which a loop does socket I/O and waits for events. There is one
-// implementation for epoll and one for io_uring. All methods except wake and close are called only
-// on the loop's thread.
+// poller is the interface through which a loop does socket I/O and waits for events. It keeps the
+// loop independent of epoll, so that a test can replace the kernel. All methods except wake and
+// close are called only on the loop's thread.
 type poller interface {
-	// start is called once on the loop's thread, before the loop's first iteration.
-	start()
 	// attach starts reporting the readiness of c's socket under c's key, beginning with its current
 	// state. Initial writability need not be reported, because the caller assumes it.
 	attach(c *Conn) error
 	// detach stops reporting events for c, although events that are already queued may still
-	// arrive. Any data of c that the poller holds moves to c.buffered.
+	// arrive. Output of c that the poller still holds moves to c.unsent, where attach finds it.
 	detach(c *Conn)
 	// wait returns the pending events. If there are none, it blocks until the given deadline, which
 	// may also be noLimit or noWait. The slice is valid until the next call. The result woken is
@@ -43,18 +41,6 @@ type poller interface {
 	// closeSocket closes the socket of the attached connection c.
 	closeSocket(c *Conn) error
 	close()
-}
-
-const (
-	maxQueuedWriteSize = 4 << 10 // longer writes are sent at once, without a copy
-	minEventsToQueue   = 2       // in a loop iteration with fewer events than this, writes are sent at once instead of queued
-)
-
-// bufferedIO is the data that a detached connection carries to its next loop: input already taken
-// from the socket, and output not yet passed to it.
-type bufferedIO struct {
-	unread, unsent []byte
-	accepted       []int // for a listening socket: descriptors that are already accepted
 }
 
 // connKey identifies a connection to the poller by its slot in the loop's table and the slot's

@@ -19,16 +19,21 @@ type Options struct {
 	// level. At 100 times this value it is logged as a warning. The default is 10ms.
 	Stall     time.Duration
 	Keepalive Keepalive    // applies to all TCP connections; default off
-	Kernel    Kernel       // the I/O interface that the loops use; default Epoll
+	Kernel    Kernel       // the loops use Epoll whatever the value
 	Log       *slog.Logger // default slog.Default()
 }
 
-// Kernel names the kernel I/O interface that an engine uses: epoll or io_uring.
+// Kernel names a kernel I/O interface.
 type Kernel string
 
 const (
-	Epoll   Kernel = "epoll"    // available on every Linux
-	IOUring Kernel = "io_uring" // needs Linux 6.1; if unavailable, New logs a warning and uses Epoll
+	// Epoll is the interface that every engine uses.
+	Epoll Kernel = "epoll"
+
+	// IOUring makes New log a warning and use Epoll.
+	//
+	// Deprecated: Use Epoll.
+	IOUring Kernel = "io_uring"
 )
 
 // Engine is a set of event loops that start and stop together. It is safe for concurrent use.
@@ -56,15 +61,10 @@ func New(o Options) (*Engine, error) {
 	if o.Log == nil {
 		o.Log = slog.Default()
 	}
-	if o.Kernel == "" {
-		o.Kernel = Epoll
+	if o.Kernel == IOUring {
+		o.Log.Warn("io_uring is no longer supported; using epoll")
 	}
-	pollers, err := newPollers(o.Kernel, o.Loops)
-	if err != nil && o.Kernel == IOUring {
-		o.Log.Warn("io_uring is not available; using epoll", "error", err)
-		o.Kernel = Epoll
-		pollers, err = newPollers(o.Kernel, o.Loops)
-	}
+	pollers, err := newPollers(o.Loops)
 	if err != nil {
 		return nil, fmt.Errorf("start event loop: %w", err)
 	}
@@ -81,14 +81,10 @@ func New(o Options) (*Engine, error) {
 }
 
 // newPollers creates one poller per loop. On failure it closes the pollers already created.
-func newPollers(which Kernel, loops int) (pollers []poller, err error) {
+func newPollers(loops int) ([]poller, error) {
+	var pollers []poller
 	for range loops {
-		var k poller
-		if which == IOUring {
-			k, err = newUring()
-		} else {
-			k, err = newEpoll()
-		}
+		k, err := newEpoll()
 		if err != nil {
 			for _, made := range pollers {
 				made.close()
@@ -100,9 +96,8 @@ func newPollers(which Kernel, loops int) (pollers []poller, err error) {
 	return pollers, nil
 }
 
-// Kernel returns the I/O interface in use, which is Epoll if io_uring was requested but
-// unavailable.
-func (e *Engine) Kernel() Kernel { return e.options.Kernel }
+// Kernel returns the I/O interface in use, which is always Epoll.
+func (e *Engine) Kernel() Kernel { return Epoll }
 
 // Loops returns the engine's loops, always the same ones in the same order.
 func (e *Engine) Loops() []*Loop { return e.loops }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
@@ -37,9 +38,6 @@ func newEngine(t testing.TB, o reactor.Options) *reactor.Engine {
 	}
 	if o.Stall == 0 {
 		o.Stall = time.Second
-	}
-	if usesIOUring(t) {
-		o.Kernel = reactor.IOUring
 	}
 	e, err := reactor.New(o)
 	if err != nil {
@@ -156,5 +154,16 @@ func TestLoopKeepsItsThread(t *testing.T) {
 			}
 		}))
 		waitDone(t, startTask(t, l, func(*reactor.Task) { runtime.Goexit() }))
+	}
+}
+
+// An engine that is asked for io_uring logs one warning and uses epoll. Other values log nothing.
+func TestEveryKernelRunsEpoll(t *testing.T) {
+	for kernel, want := range map[reactor.Kernel]int{"": 0, reactor.Epoll: 0, reactor.IOUring: 1} {
+		log := &logBuffer{}
+		e := newEngine(t, reactor.Options{Loops: 2, Kernel: kernel, Log: slog.New(slog.NewTextHandler(log, nil))})
+		if got := strings.Count(log.String(), "using epoll"); got != want || e.Kernel() != reactor.Epoll {
+			t.Errorf("%q: runs %s with %d warnings, want epoll with %d", kernel, e.Kernel(), got, want)
+		}
 	}
 }

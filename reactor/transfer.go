@@ -16,12 +16,12 @@ func (c *Conn) Transfer() *Conn {
 	if c.fd < 0 || l == nil {
 		return nil
 	}
-	next := &Conn{loop: l, fd: c.fd, key: c.key, ready: c.ready, unix: c.unix, tls: c.tls, buffered: c.buffered, remote: c.remote}
+	next := &Conn{loop: l, fd: c.fd, key: c.key, ready: c.ready, unix: c.unix, tls: c.tls, remote: c.remote}
 	l.slots[c.key.slot].conn = next
 	if next.tls != nil {
 		next.tls.transport.loopConn = next
 	}
-	c.fd, c.ready, c.buffered, c.tls = -1, 0, nil, nil
+	c.fd, c.ready, c.tls = -1, 0, nil
 	c.resumeAfterClose()
 	return next
 }

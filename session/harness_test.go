@@ -138,11 +138,7 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 		addresses = append(addresses, link.Addr())
 	}
 	p.board = topology.NewBoard(addresses)
-	kernel := reactor.Kernel(os.Getenv("LSNPROXY_TEST_KERNEL"))
-	engine, err := reactor.New(reactor.Options{Loops: o.loops, BufferSize: session.BufferSize, Stall: time.Second, Log: o.session.Log, Kernel: kernel})
-	if err != nil && kernel == reactor.IOUring {
-		t.Skipf("io_uring is not available: %v", err) // container runtimes forbid it by default
-	}
+	engine, err := reactor.New(reactor.Options{Loops: o.loops, BufferSize: session.BufferSize, Stall: time.Second, Log: o.session.Log})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,9 +9,6 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
-
-	"github.com/lsnproxy/lsnproxy/reactor"
-	"github.com/lsnproxy/lsnproxy/session"
 )
 
 // encodeMessages returns the messages as a client sends them.
@@ -162,18 +159,12 @@ func TestHandOverKeepsPipelinedInput(t *testing.T) {
 				carried <- len(input)
 				return state
 			}
-			// With io_uring a session is not moved while the loop has received more than the session has read.
-			deferred := old.engine.Kernel() == reactor.IOUring && len(c.input) > session.BufferSize
-			got := runPipeline(t, old.addr, c, func() { old.handOver(t, next, measure) }, func() {
-				if !deferred {
-					awaitClients(t, old, next, 0, 1)
-				}
-			})
+			got := runPipeline(t, old.addr, c, func() { old.handOver(t, next, measure) }, func() { awaitClients(t, old, next, 0, 1) })
 			awaitClients(t, old, next, 0, 1)
 			if !slices.Equal(got, want) {
 				t.Errorf("through the take-over:\n%q\ndirectly:\n%q", got, want)
 			}
-			if <-carried == 0 && !deferred {
+			if <-carried == 0 {
 				t.Error("no input was handed over, so the case proves nothing")
 			}
 		})

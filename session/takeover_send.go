@@ -103,7 +103,7 @@ func (s *session) handOver() error {
 		return nil
 	}
 	s.client.Detach()
-	if !s.client.Whole() { // the loop holds unread input; try again after it is processed
+	if !s.client.Whole() { // the loop holds unsent output; try again after it is sent
 		return s.reattachClient()
 	}
 	accepted := false

@@ -151,10 +151,10 @@ type TCP struct {
 
 type Engine struct {
 	Loops  int    `mapstructure:"loops"`  // 0 means one event loop per two CPUs
-	Kernel string `mapstructure:"kernel"` // auto, epoll or io_uring
+	Kernel string `mapstructure:"kernel"` // auto, epoll or io_uring; all run epoll
 }
 
-// ReactorKernel returns the kernel interface that the event loops use. auto selects epoll.
+// ReactorKernel returns the kernel interface that the configuration asks for. auto selects epoll.
 func (c Engine) ReactorKernel() reactor.Kernel {
 	if c.Kernel == "auto" {
 		return reactor.Epoll
