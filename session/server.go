@@ -18,6 +18,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -119,7 +120,7 @@ type Server struct {
 	cutover           cutoverState
 	rejectedSettings  sync.Map // settings that a node has rejected; the keys have type nodeSetting
 	logLimiter        logLimiter
-	standbyChecks     standbyChecks
+	standbyChecker    *standbycheck.Checker
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
 	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
 	storedBytes       atomic.Int64               // size of the prepared statements of all sessions (session_limits.go)
@@ -196,6 +197,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	})
 	s.watchDatabases()
 	s.auth = s.newAuthenticator(&o)
+	s.standbyChecker = newStandbyChecker(s)
 	s.background.Add(3)
 	go s.fenceLoop()     // exits when s.ctx is cancelled; Close waits for it
 	go s.nodeCheckLoop() // exits when s.ctx is cancelled; Close waits for it

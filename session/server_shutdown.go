@@ -79,6 +79,7 @@ func (s *Server) drainClients(urgentAfter, grace time.Duration) {
 	s.cancelCtx()
 	s.auth.Stop()
 	s.catalogs.Wait()
+	s.standbyChecker.Wait()
 	s.background.Wait()
 }
 

@@ -2,11 +2,14 @@ package session
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -19,7 +22,7 @@ import (
 //     depend on lc_messages.
 //   - client_min_messages can suppress the warning. So if the proxy has sent a cancel request, or
 //     if the session may have raised that setting, a success is forwarded only after the leader has
-//     shown that the synchronous standbys have the commit (write_sync_check.go).
+//     shown that the synchronous standbys have the commit (package standbycheck).
 //
 // In both cases the proxy gives up the connection, because the server may already be running the
 // next statement of the batch.
@@ -114,21 +117,14 @@ func (s *session) reportsCommit(msg, following []byte) (reports, known bool) {
 	return next == wire.ReadyForQuery || next != wire.ErrorResponse && isAsyncMessage(next), true
 }
 
-// cancelledCommitWait is how long a client that has sent a cancel request waits for proof that the
-// synchronous standbys have its commit.
-const cancelledCommitWait = time.Second
-
 // awaitStandbyConfirmation waits until the synchronous standbys have all WAL that the leader has
 // flushed so far. It returns a connLostError if that cannot be shown in time.
 func (s *session) awaitStandbyConfirmation() error {
 	start := time.Now()
-	check := s.srv.standbyChecks.add(s.srv, s.serverConn.Node, s.waker())
-	defer check.withdrawn.Store(true)
-	for !check.confirmed.Load() {
-		limit := cancelledCommitWait
-		if !s.cancelled {
-			limit = max(limit, s.srv.options().LeaderWait)
-		}
+	check := s.srv.standbyChecker.Request(s.serverConn.Node, s.waker().Wake)
+	defer check.Withdraw()
+	for !check.Confirmed() {
+		limit := standbycheck.WaitLimit(s.cancelled, s.srv.options().LeaderWait)
 		if s.closeCause != nil || time.Since(start) >= limit || s.task.Wait(start.Add(limit))&reactor.Closed != 0 {
 			return &connLostError{cause: errCommitUnconfirmed, endsSession: s.terminated}
 		}
@@ -137,4 +133,21 @@ func (s *session) awaitStandbyConfirmation() error {
 		return &connLostError{cause: errLeaderChanged}
 	}
 	return nil
+}
+
+// newStandbyChecker returns a checker that connects as the monitoring role.
+func newStandbyChecker(s *Server) *standbycheck.Checker {
+	return standbycheck.New(s.ctx, standbycheck.Options{
+		Connect: func(ctx context.Context, node int) (standbycheck.Conn, error) {
+			login := s.options().Monitor
+			if login.Database == "" {
+				login.Database = "postgres"
+			}
+			login.Verify = s.watcher.Verifier(node)
+			return backend.OpenInternal(ctx, s.board.View().Nodes[node].Address, login)
+		},
+		OnError: func(err error) {
+			s.logLimiter.warn(s.log, time.Now(), "could not check whether the synchronous standbys have a commit", "error", err)
+		},
+	})
 }
