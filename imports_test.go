@@ -26,7 +26,7 @@ var importRules = map[string]allowedImports{
 	".":                    {},
 	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/agent internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy internal/rejoin", "cobra systemd"},
 	"admin":                {"", "prometheus"},
-	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/readplan internal/txn internal/querystats internal/setting internal/standbycheck internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
+	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/readplan internal/txn internal/querystats internal/sessionstate internal/setting internal/standbycheck internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/agentproto internal/pgops internal/rejoin internal/servers", "pgx"},
 	"internal/agent":       {"internal/agentproto internal/pgops internal/pgproc internal/rejoin internal/servers lsn", "pgx"},
 	"internal/agentproto":  {"lsn", ""},
@@ -67,6 +67,7 @@ var importRules = map[string]allowedImports{
 	"internal/wal":         {"lsn", ""},
 
 	// Parts of a session that need no access to it.
+	"internal/sessionstate": {"internal/auth internal/memory internal/variable backend topology wire lsn", ""},
 	"internal/standbycheck": {"lsn", ""},
 
 	// The parts of the program. Only internal/config reads YAML and uses Viper.

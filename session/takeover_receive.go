@@ -13,9 +13,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
-	"github.com/lsnproxy/lsnproxy/internal/memory"
-	"github.com/lsnproxy/lsnproxy/internal/variable"
-	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/internal/sessionstate"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -23,18 +21,18 @@ import (
 // Arrivals receives the clients that the old process hands over during a take-over. It is safe for
 // concurrent use.
 type Arrivals struct {
-	srv *Server
+	srv     *Server
+	decoder *sessionstate.Decoder
 
-	mu        sync.Mutex                   // guards the fields below
-	settings  map[string]*backend.Settings // keyed by their JSON text, so that sessions share equal settings
-	ddlCounts map[string]uint64            // for each database, the old process's count of DDL changes, as last received
+	mu        sync.Mutex        // guards ddlCounts
+	ddlCounts map[string]uint64 // for each database, the old process's count of DDL changes, as last received
 }
 
 // Inherit prepares the server to receive clients from an old proxy process during a take-over. The
 // caller must call [Arrivals.Done] when the old process serves no more clients.
 func (s *Server) Inherit() *Arrivals {
 	s.predecessorActive.Store(true)
-	return &Arrivals{srv: s, settings: make(map[string]*backend.Settings), ddlCounts: make(map[string]uint64)}
+	return &Arrivals{srv: s, decoder: sessionstate.NewDecoder(settingsAtParse), ddlCounts: make(map[string]uint64)}
 }
 
 // Done records that the old process no longer serves any client.
@@ -49,11 +47,7 @@ func (a *Arrivals) Done() {
 // true to start serving the client, but only after the old process knows that the client was
 // accepted. Call it with false to leave the client to the old process.
 func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) {
-	p, err := decodeSessionState(state)
-	var settings []*backend.Settings
-	if err == nil {
-		settings, err = a.decodeSettings(p)
-	}
+	p, err := a.decoder.Decode(state)
 	if err != nil {
 		unix.Close(socket)
 		return nil, fmt.Errorf("invalid session state: %w", err)
@@ -65,7 +59,7 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 	err = errNotRestored // err keeps this value if adoptClient panics
 	posted := ls.loop.Post(func() {
 		defer close(done)
-		x, err = a.adoptClient(ls, socket, p, settings)
+		x, err = a.adoptClient(ls, socket, p)
 	})
 	if !posted {
 		unix.Close(socket)
@@ -91,7 +85,7 @@ var errNotRestored = errors.New("new process could not restore the session; see 
 // adoptClient creates a session from a socket and its state. It runs on the loop. If it fails or
 // panics, it closes this process's copy of the socket without having read or written, so the old
 // process can continue to serve the client.
-func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionState, settings []*backend.Settings) (*session, error) {
+func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionstate.State) (*session, error) {
 	client, err := ls.loop.Adopt(socket)
 	if err != nil {
 		ls.numClients.Add(-1)
@@ -105,75 +99,46 @@ func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionState, setti
 			x.close(errSessionEnded)
 		}
 	}()
-	if err := x.restoreState(p, settings); err != nil {
+	if err := x.restoreState(p); err != nil {
 		return nil, err
 	}
 	restored = true
 	return x, nil
 }
 
-// decodeSettings decodes the settings in a handed-over session's state. Equal settings are shared
-// between sessions.
-func (a *Arrivals) decodeSettings(p *sessionState) ([]*backend.Settings, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	all := make([]*backend.Settings, len(p.Settings))
-	for i, raw := range p.Settings {
-		all[i] = a.settings[string(raw)]
-		if all[i] != nil {
-			continue
-		}
-		var read settingsState
-		if err := decodeStrictJSON(raw, &read); err != nil {
-			return nil, err
-		}
-		all[i] = &backend.Settings{
-			Begun: fromByteStringMap(read.Begun), Others: fromByteStringMap(read.Others), Brought: fromByteStringMap(read.Brought), Values: fromByteStringMap(read.Values),
-			ChangedAs: read.ChangedAs.raw,
-		}
-		all[i].AtParse = settingsAtParse(all[i])
-		a.settings[string(raw)] = all[i]
-	}
-	return all, nil
-}
-
 // invalidateCatalogIfChanged invalidates the catalog of a handed-over client's database, because
 // the old process may have seen DDL. It does nothing if the old process reports the same DDL count
 // as it did for the previous client of that database.
-func (a *Arrivals) invalidateCatalogIfChanged(p *sessionState) {
+func (a *Arrivals) invalidateCatalogIfChanged(p *sessionstate.State) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	name := cmp.Or(p.DBName.raw, p.Database.raw)
-	if last, known := a.ddlCounts[name]; !known || last != p.Definitions {
-		a.ddlCounts[name] = p.Definitions
+	name := cmp.Or(p.DBName, p.Database)
+	if last, known := a.ddlCounts[name]; !known || last != p.DDLCount {
+		a.ddlCounts[name] = p.DDLCount
 		a.srv.catalogs.Database(name).Invalidate()
 	}
 }
 
 // restoreState restores the session from the state that the old process exported. It runs on the
 // loop.
-func (s *session) restoreState(p *sessionState, settings []*backend.Settings) error {
-	if err := s.restoreToken(p); err != nil {
+func (s *session) restoreState(p *sessionstate.State) error {
+	positions, err := p.Tokens.Positions(s.srv.board.View().System)
+	if err != nil {
 		return err
 	}
-	login := backend.Login{User: p.User.raw, Database: p.Database.raw, DBName: p.DBName.raw, Secret: s.srv.auth.RoleSecret(p.User.raw), Triggers: p.Triggers}
-	if p.ClientUser.raw != "" { // the role is a configured ServerUser, whose password applies to this database only
-		login.Secret = auth.NewSecret(p.User.raw)
+	s.tokenState = positions.Restore()
+	login := backend.Login{User: p.User, Database: p.Database, DBName: p.DBName, Secret: s.srv.auth.RoleSecret(p.User), Params: p.Params, Triggers: p.Triggers}
+	if p.ClientUser != "" { // the role is a configured ServerUser, whose password applies to this database only
+		login.Secret = auth.NewSecret(p.User)
 	}
 	login.Secret.LearnCarried(p.Secret)
-	for _, v := range p.Params {
-		login.Params = append(login.Params, wire.Param{Name: v.Name.raw, Value: v.Value.raw})
-	}
-	for _, v := range p.Variables {
-		s.startupVariables = append(s.startupVariables, variable.Assignment{Name: v.Name.raw, Value: v.Value.raw})
-	}
-	s.readOnlyEndpoint = p.ReadOnlyEndpoint
+	s.startupVariables, s.readOnlyEndpoint = p.Variables, p.ReadOnlyEndpoint
 	if p.ProxiedAddr.IsValid() {
 		s.setClientAddrFromProxyHeader(p.ProxiedAddr)
 	}
 	s.initConnSpec(login)
-	s.connSpec.clientUser = p.ClientUser.raw
-	s.connectedAt, s.settings, s.reportedParams = p.Begun, settings[0], fromByteStringMap(p.Informed)
+	s.connSpec.clientUser = p.ClientUser
+	s.connectedAt, s.settings, s.reportedParams = p.ConnectedAt, p.Settings, p.ReportedParams
 	s.applyConfig(s.srv.options())
 	s.internConnSpec()
 	s.policy = s.sessionPolicy
@@ -183,7 +148,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 			s.syntax.applyParameter(name, value)
 		}
 	}
-	if err := s.srv.registerRestoredSession(s, p.PID, []byte(p.Key.raw)); err != nil {
+	if err := s.srv.registerRestoredSession(s, p.PID, []byte(p.CancelKey)); err != nil {
 		return err
 	}
 	s.db, s.user = s.srv.getOrCreateDatabaseState(login)
@@ -192,12 +157,12 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 	for i := range p.Statements {
 		st := &p.Statements[i]
 		var stmtSettings *backend.Settings
-		if st.Settings >= 0 {
-			stmtSettings = settings[st.Settings].AtParse
+		if st.Settings != nil {
+			stmtSettings = st.Settings.AtParse
 		}
-		s.rememberStatement(st.Name.raw, s.db.statements.acquireRestoredStatement(st, stmtSettings, s.db.ChangeCount()))
+		s.rememberStatement(st.Name, s.db.statements.acquireRestoredStatement(st, stmtSettings, s.db.ChangeCount()))
 	}
-	s.restoreInput(p.pendingInput())
+	s.restoreInput(p.Input)
 	return nil
 }
 
@@ -213,22 +178,6 @@ func (s *session) restoreInput(input []byte) {
 		s.clientIn.Attach(make([]byte, roundUpBufferSize(len(input))))
 	}
 	s.clientIn.Filled(copy(s.clientIn.Space(), input))
-}
-
-// restoreToken restores the session's token state. It fails if a token is invalid or belongs to
-// another database system.
-func (s *session) restoreToken(p *sessionState) (err error) {
-	v := s.srv.board.View()
-	position := func(token string) lsn.Position {
-		t, parseErr := lsn.ParseToken(token)
-		if parseErr == nil && t != (lsn.Token{}) && v.System != 0 && t.System != v.System {
-			parseErr = fmt.Errorf("session token belongs to database system %d, but this cluster is system %d", t.System, v.System)
-		}
-		err = errors.Join(err, parseErr)
-		return t.Position
-	}
-	s.tokenState = memory.ExportedState{Token: position(p.Token), Reported: position(p.Told), Lost: position(p.Lost), ReportDue: p.Owed}.Restore()
-	return err
 }
 
 // registerRestoredSession registers a session that the old process has handed over. The session keeps its
@@ -256,35 +205,35 @@ const outdatedDDLCount = math.MaxUint64
 // acquireRestoredStatement returns the registry entry for a prepared statement that the old process has
 // handed over. The statement keeps its recorded result type. If it was prepared before a schema
 // change, or the shared entry has another result type, the session gets a private entry.
-func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings *backend.Settings, ddlCount uint64) *statement {
-	body := []byte(p.Body.raw)
-	if p.Params != nil && len(p.Params.raw) > wire.HeaderLen { // an older process does not put the types there
-		body = withBuiltinTypes(body, p.Params.raw[wire.HeaderLen:])
+func (s *statementRegistry) acquireRestoredStatement(p *sessionstate.Statement, settings *backend.Settings, ddlCount uint64) *statement {
+	body := p.Body
+	if p.ParamDescription != nil && len(*p.ParamDescription) > wire.HeaderLen { // an older process does not put the types there
+		body = withBuiltinTypes(body, (*p.ParamDescription)[wire.HeaderLen:])
 	}
-	if p.Name.raw == "" {
-		return newUnnamedStatement(p.Meaning.raw, body)
+	if p.Name == "" {
+		return newUnnamedStatement(p.ParseContext, body)
 	}
-	if p.Result != nil && len(p.Result.raw) > maxWholeResultType { // an older process sends all of it
-		p.Result.raw = hashResultType(p.Result.raw)
+	if p.ResultType != nil && len(*p.ResultType) > maxWholeResultType { // an older process sends all of it
+		*p.ResultType = hashResultType(*p.ResultType)
 	}
 	if !p.Outdated {
-		st := s.acquire(p.Meaning.raw, settings, body, ddlCount)
+		st := s.acquire(p.ParseContext, settings, body, ddlCount)
 		// A session can have the same text under the settings of different transactions.
 		sameSettings := settings == nil || st.settings == nil || maps.Equal(st.settings.Values, settings.Values)
-		if sameSettings && (p.Result == nil || storeOnce(&st.resultType, p.Result.raw)) {
-			if p.Params != nil {
-				st.paramDescription.CompareAndSwap(nil, &p.Params.raw)
+		if sameSettings && (p.ResultType == nil || storeOnce(&st.resultType, *p.ResultType)) {
+			if p.ParamDescription != nil {
+				st.paramDescription.CompareAndSwap(nil, p.ParamDescription)
 			}
 			return st
 		}
 		s.release(st)
 	}
-	st := s.acquirePrivate(p.Meaning.raw, settings, body, outdatedDDLCount)
-	if p.Result != nil {
-		st.resultType.Store(&p.Result.raw)
+	st := s.acquirePrivate(p.ParseContext, settings, body, outdatedDDLCount)
+	if p.ResultType != nil {
+		st.resultType.Store(p.ResultType)
 	}
-	if p.Params != nil {
-		st.paramDescription.Store(&p.Params.raw)
+	if p.ParamDescription != nil {
+		st.paramDescription.Store(p.ParamDescription)
 	}
 	return st
 }

@@ -1,11 +1,16 @@
 package session
 
 import (
+	"maps"
+	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/sessionstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // During a take-over, clients move to the new process without noticing: the old process passes on
@@ -145,17 +150,37 @@ func (s *session) exportState() (state []byte, ok bool) {
 		return nil, false
 	}
 	v := s.srv.board.View()
-	token := func(p lsn.Position) string {
-		if p.IsZero() {
-			return ""
-		}
-		p.Timeline = v.TimelineNumber(p.Timeline)
-		return v.Token(p).String()
-	}
 	if v.Reuses != 0 { // the new process cannot tell two timelines with one number apart, so this one records any loss
 		s.tokenState.ImportToken(v, lsn.Position{})
 	}
-	m, exported := s.tokenState.Export(), newSessionState(s)
-	exported.Token, exported.Told, exported.Lost, exported.Owed = token(m.Token), token(m.Reported), token(m.Lost), m.ReportDue
-	return exported.encode()
+	return newSessionState(s, v).Encode()
+}
+
+// newSessionState collects what the new process needs to continue the session.
+func newSessionState(s *session, v *topology.View) *sessionstate.State {
+	login := &s.connSpec.login
+	state := &sessionstate.State{
+		PID: s.pid, CancelKey: s.cancelKey, ConnectedAt: s.connectedAt,
+		User: login.User, Database: login.Database, DBName: login.DBName, ClientUser: s.connSpec.clientUser,
+		Params: login.Params, Triggers: login.Triggers, Secret: login.Secret.Carry(),
+		ReadOnlyEndpoint: s.readOnlyEndpoint, Variables: s.startupVariables,
+		Tokens: sessionstate.NewTokens(v, s.tokenState.Export()), DDLCount: s.db.ChangeCount(),
+		Settings: s.settings, ReportedParams: s.reportedParams, Input: s.clientIn.Bytes(),
+	}
+	if s.proxied {
+		state.ProxiedAddr = s.client.RemoteAddr().(*net.TCPAddr).AddrPort()
+	}
+	addStatement := func(name string, st *statement) {
+		state.Statements = append(state.Statements, sessionstate.Statement{
+			Name: name, Body: st.portableBody(), ParseContext: st.parseContext, Settings: st.settings,
+			ResultType: st.resultType.Load(), ParamDescription: st.paramDescription.Load(), Outdated: !st.unnamed && st.ddlCount != state.DDLCount,
+		})
+	}
+	if s.unnamed != nil {
+		addStatement("", s.unnamed)
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.statements)) {
+		addStatement(name, s.statements[name])
+	}
+	return state
 }
