@@ -11,8 +11,8 @@ func TestParseControl(t *testing.T) {
 		"begin":                                 {Tag: "BEGIN"},
 		"BEGIN WORK;;":                          {Tag: "BEGIN"},
 		"/* a */ BEGIN /* b */ READ WRITE -- c": {Tag: "BEGIN"},
-		"begin transaction isolation level read committed, read only not deferrable": {Tag: "BEGIN"},
-		"start transaction isolation level repeatable read read only":                {Tag: "START TRANSACTION", Snapshot: true},
+		"begin transaction isolation level read committed, read only not deferrable": {Tag: "BEGIN", Isolation: "read committed"},
+		"start transaction isolation level repeatable read read only":                {Tag: "START TRANSACTION", Snapshot: true, Isolation: "repeatable read"},
 		"end transaction and no chain":                                               {Tag: "COMMIT"},
 		"ABORT":                                                                      {Tag: "ROLLBACK"},
 	} {
@@ -46,4 +46,20 @@ func FuzzParseControl(f *testing.F) {
 			t.Errorf("%q: %+v, but classified as %+v", sql, control, class)
 		}
 	})
+}
+
+func TestImportedSnapshot(t *testing.T) {
+	for sql, want := range map[string]string{
+		"SET TRANSACTION SNAPSHOT '00000003-00000009-1'":  "00000003-00000009-1",
+		"/* a */ set transaction snapshot E'3-9-1';":      "3-9-1",
+		"set transaction snapshot $x$3-9-1$x$":            "3-9-1",
+		"set transaction snapshot '3-9-1'; select 1":      "",
+		"set transaction snapshot '3-9-1":                 "",
+		"set transaction snapshot $1":                     "",
+		"set transaction isolation level repeatable read": "",
+	} {
+		if got := ImportedSnapshot([]byte(sql)); got != want {
+			t.Errorf("%s: %q, want %q", sql, got, want)
+		}
+	}
 }

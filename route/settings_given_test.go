@@ -37,3 +37,23 @@ func FuzzSetsOnlyGivenValues(f *testing.F) {
 		}
 	})
 }
+
+func TestLocalSettingsSetBy(t *testing.T) {
+	for sql, want := range map[string]string{
+		"SELECT set_config('App.T', (SELECT t FROM m WHERE l = $1), true)":                          "app.t",
+		`SELECT pg_catalog."set_config"('role'::text, f(1, 2), TRUE), set_config('a.b', 'é', true)`: "role a.b",
+		"SELECT set_config('a.b', set_config('a.c', 'x', true), true)":                              "a.b a.c",
+		"SELECT set_config('a.b', set_config('a.c', 'x', false), true)":                             "",
+		"SELECT set_config('a.b', 'x', random() < 1 AND true)":                                      "",
+		"SELECT set_config('a.' || k, 'x', true) FROM t":                                            "",
+		"SELECT set_config('seed', '0', true)":                                                      "",
+		"SELECT set_config('session_authorization', 'u', true)":                                     "",
+		"SELECT set_config('transaction_read_only', 'on', true)":                                    "",
+		`SELECT set_config('a.b', '\', true)`:                                                       "",
+		"SELECT 'set_config(''a.b'', ''x'', true)'":                                                 "",
+	} {
+		if names, ok := LocalSettingsSetBy([]byte(sql)); ok != (want != "") || strings.Join(names, " ") != want {
+			t.Errorf("%s: %q, %t; want %q", sql, names, ok, want)
+		}
+	}
+}

@@ -74,3 +74,38 @@ func FuzzTimely(f *testing.F) {
 		}
 	})
 }
+
+// TestUsesOfTransaction checks the other ways in which a statement can depend on its transaction.
+func TestUsesOfTransaction(t *testing.T) {
+	c, err := NewCatalog([][]string{
+		{"function", "opens", "s", "", "DECLARE c refcursor; BEGIN OPEN c FOR SELECT 1; RETURN c; END"},
+		{"function", "calls", "s", "", "SELECT opens()"},
+		{"function", "price", "s", "", "SELECT open FROM r"},
+		{"function", "level", "s", "", "SELECT current_setting('transaction_isolation')"},
+		{"function", "exports", "v", "", "SELECT pg_export_snapshot()"},
+		{"relation", "r", "", "", ""},
+		{"relation", "v", "", "", ""},
+		{"view", "v", "", "", "SELECT level(), calls() FROM r"},
+		{"function", "current_setting", "s", "b", ""},
+		{"function", "pg_export_snapshot", "v", "b", ""},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for sql, want := range map[string]txnUse{
+		"SELECT calls()":                   opensCursor,
+		"SELECT price()":                   0,
+		"SELECT level()":                   usesModes,
+		"TABLE v":                          usesModes | opensCursor,
+		"SHOW TRANSACTION ISOLATION LEVEL": usesModes,
+		"SHOW transaction_deferrable":      usesModes,
+		"SELECT current_setting('Transaction_Isolation')": usesModes,
+		"SHOW default_transaction_isolation":              0,
+		"SELECT pg_export_snapshot()":                     exportsSnapshot,
+		"SELECT exports(); SELECT level()":                exportsSnapshot | usesModes,
+	} {
+		if class := Classify([]byte(sql), true, c); class.uses() != want {
+			t.Errorf("%s: %04b, want %04b", sql, class.uses(), want)
+		}
+	}
+}

@@ -3,8 +3,8 @@
 // a follower only if that follower has replayed the WAL that the read's consistency level requires.
 //
 // A [Server] accepts clients and owns one session for each of them. Package route classifies statements,
-// placement chooses a node, lagwatch samples the nodes, pool owns the server connections, and login authenticates
-// clients.
+// readplan decides where and when a read runs, txn has the state of a transaction, lagwatch samples the nodes, pool owns the
+// server connections, and login authenticates clients.
 //
 // # Terms
 //
@@ -26,8 +26,8 @@
 //   - settings sync: the commands that give a pooled connection the session's settings.
 //   - parse context: the settings that affect how a statement is parsed. Sessions share a prepared statement only
 //     if their parse contexts are equal.
-//   - optimistic transaction: a transaction that has not begun on any server because it has only read so far.
-//   - transcript: the statements that recreate a transaction on another server.
+//   - deferred transaction: a transaction that has not begun on any server. It is optimistic if its reads may run outside it.
+//   - record: what it takes to begin a transaction again on another server.
 //   - unresolved statement: a statement that ran before the catalog could tell what session state it creates.
 //   - variable: one of the proxy's own settings, such as lsnproxy.consistency.
 //
@@ -62,10 +62,8 @@
 //
 //  1. readBatch reads the batch and classifies its statements. dispatchBatch chooses its policy, and calls serveRead
 //     if a follower may run it.
-//  2. chooseNodeForRead computes the required position from the token and the level (positionRequiredByLevel), and may lower it to
-//     the last commit that changed the read's tables (requiredPositionForTables). It picks a follower that has replayed
-//     that position, waits for one, or falls back as the policy says (chooseFallbackNode). If that follower has no free
-//     connection, rerouteIfFollowerPoolFull looks for another node, and so does a read that is already queued.
+//  2. chooseNodeForAttempt follows a readplan.Plan, which waits for a follower that has replayed the required position, or
+//     falls back as the policy says.
 //  3. acquireConnForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
 //     follower may have restarted since it was sampled.
 //  4. syncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
@@ -122,11 +120,11 @@
 //   - session*.go: the session type, the dispatch and completion of a batch, the write path, the token, timeouts,
 //     memory limits, and panics.
 //   - login*.go: the PROXY protocol, the startup packet, TLS, the link to package login, and the response to a login.
-//   - read*.go: placement, levels, load, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
-//   - write_*.go: the write lease, recording commits, delaying their acknowledgement, and cancelled commits.
+//   - read*.go: following a plan, queueing, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
+//   - write_*.go: the write lease, recording and acknowledging commits, and cancelled commits.
 //   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
 //   - conn_*.go: acquiring, pinning, resetting, losing and abandoning server connections; home connections; pool modes.
-//   - txn_*.go: optimistic, failed and lost transactions, and moving a transaction to the leader.
+//   - txn_*.go: deferred, failed and lost transactions, moving one to another server, rewritten tables, and exported snapshots.
 //   - prepared*.go: steps, and prepared statements that sessions share.
 //   - settings*.go: tracking a session's settings and applying them to connections.
 //   - variables*.go: SET and SHOW of the proxy's variables, hints, and EXPLAIN (LSNPROXY).

@@ -143,7 +143,7 @@ func (f *conflictFixture) testIdleOptimistic(t *testing.T) {
 	if !servedByFollower(t, conn) || f.hasBackend(t, "optimistic", "idle in%") {
 		t.Fatal("the read was not on the follower, or has left a transaction there")
 	}
-	mustExec(t, f.leader, "truncate locked", "insert into locked values (1)")
+	mustExec(t, f.leader, "delete from locked", "insert into locked values (1)", "alter table locked add note text")
 	if n := queryInt(t, conn, "select count(*) from locked"); n != 1 {
 		t.Errorf("%d rows", n)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/session"
@@ -90,7 +91,6 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		read, first, write = "select v from changed", "table unchanged", "insert into written values (1)"
 		state              = "select current_user, current_setting('work_mem'), nullif(current_setting('app.t', true), ''), v from changed"
 		cursor             = "declare c cursor for table unchanged"
-		stays              = `set local search_path = "$user", public` // cannot be recorded
 		overwrite          = "select lo_put(4242, 0, (select v::text::bytea from changed))"
 	)
 	bound := func(sql string) turn { return messageTurn(parse("", sql), bind("p", ""), sync) }
@@ -110,7 +110,7 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"COMMIT in an earlier portal", append(queries(beginRepeatable, first), bound("commit and chain"), runBound[0]), queries(read), ""},
 		{"read behind that portal", append(queries(beginRepeatable, first), bound("commit")), []turn{extended(wireBytes(execute("p", 0)), runExtended(read))}, ""},
 		{
-			"chain after SET TRANSACTION", queries(beginCommitted, stays, "set transaction isolation level repeatable read", first, "commit and chain"),
+			"chain after SET TRANSACTION", queries(beginCommitted, unrecordableSet, "set transaction isolation level repeatable read", first, "commit and chain"),
 			queries(read, "show transaction_isolation"), "",
 		},
 		{"COMMIT that is only prepared", append(queries(beginRepeatable, first), messageTurn(parse("", "commit and chain"), sync)), queries(read), ""},
@@ -147,8 +147,8 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 
 		// The snapshot is taken later.
 		{"syntax error", queries(beginRepeatable, "savepoint s", "select from from", "rollback to s"), queries(read), ""},
-		{"failed SET", queries(beginRepeatable, stays, "savepoint s", "set missing = 1; "+read, "rollback to s"), queries(read), ""},
-		{"failed SHOW", append(queries(beginRepeatable, stays, "savepoint s"), extended(runExtended("show missing"), runExtended(read)), query("rollback to s")), queries(read), ""},
+		{"failed SET", queries(beginRepeatable, unrecordableSet, "savepoint s", "set missing = 1; "+read, "rollback to s"), queries(read), ""},
+		{"failed SHOW", append(queries(beginRepeatable, unrecordableSet, "savepoint s"), extended(runExtended("show missing"), runExtended(read)), query("rollback to s")), queries(read), ""},
 		{"CLOSE", queries(beginRepeatable), queries("close all", read), ""},
 		{"CLOSE after a chain", queries(beginRepeatable, first, "commit and chain"), queries("close all", read), ""},
 		{"prepared COPY", append(queries(beginRepeatable), messageTurn(parse("", "copy changed to stdout"), sync)), queries(read), ""},
@@ -219,6 +219,9 @@ func TestCommittedSettingIsNotLostSilently(t *testing.T) {
 	}
 }
 
+// unrecordableSet is too long for a transaction's record, so the transaction cannot move after it.
+var unrecordableSet = "set local app.long = '" + strings.Repeat("x", txn.MaxBytes) + "'"
+
 // TestLockOrSequenceBehindAnotherConstruct checks that a statement does not take a lock or read a sequence on a
 // follower, whatever comes first in its text.
 func TestLockOrSequenceBehindAnotherConstruct(t *testing.T) {
@@ -253,7 +256,7 @@ func TestLockOrSequenceBehindAnotherConstruct(t *testing.T) {
 		}
 	}
 	// The pool of asyncpg ends an open transaction in this way.
-	startTxnOnFollower(t, p, r, query(`set local search_path = "$user", public`))
+	startTxnOnFollower(t, p, r, query(unrecordableSet))
 	r.mustRun("rollback; select pg_advisory_unlock_all(); close all; unlisten *; reset all")
 }
 

@@ -83,17 +83,6 @@ func (t *Txn) ExpectOnFollower(isolation string, policy *placement.Policy) {
 	t.record = &Record{modes: Modes{ReadOnly: true, Isolation: isolation}, policy: policy}
 }
 
-// StatusAfter returns the status for the client after a batch that has left its server with the given status.
-func (t *Txn) StatusAfter(server byte, failed bool) byte {
-	switch {
-	case t.place != deferred:
-		return server
-	case failed:
-		return wire.Failed
-	}
-	return wire.InTx
-}
-
 // FinishBatch applies the server's status at the end of a client's batch, and whether the client got an error.
 func (t *Txn) FinishBatch(server byte, failed bool) {
 	if t.place == deferred {

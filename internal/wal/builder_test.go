@@ -117,6 +117,7 @@ func insertedOnce(files ...uint32) []Change {
 func cloneCommit(c *Commit) Commit {
 	clone := *c
 	clone.Changes, clone.Relations = append([]Change(nil), c.Changes...), append([]uint32(nil), c.Relations...)
+	clone.Dropped, clone.Locked = append([]File(nil), c.Dropped...), append([]uint32(nil), c.Locked...)
 	clone.Objects = append([]uint32(nil), c.Objects...)
 	return clone
 }

@@ -104,6 +104,7 @@ type model struct {
 
 var (
 	tupleCount = regexp.MustCompile(`ntuples: (\d+)|(\d+) tuples`)
+	lockedOID  = regexp.MustCompile(`db \d+ rel (\d+)`)
 	relcacheID = regexp.MustCompile(`relcache (\d+)`)
 )
 
@@ -121,7 +122,7 @@ func (m *model) apply(r dumpedRecord) *Commit {
 	case r.kind == "INPLACE", r.kind == "FPI", r.manager == "Generic" && r.xid == 0:
 		return &Commit{InPlace: true, Changes: []Change{{File: r.file}}}
 	case r.xid != 0:
-		if r.manager == "Heap" || r.manager == "Heap2" || r.manager == "Generic" || r.manager == "Storage" || isOpaque(r) {
+		if r.manager == "Heap" || r.manager == "Heap2" || r.manager == "Generic" || r.manager == "Storage" || r.manager == "Standby" || isOpaque(r) {
 			m.records[r.xid] = append(m.records[r.xid], r)
 		}
 	case r.manager == "Storage" && r.kind == "CREATE":
@@ -167,6 +168,11 @@ func (m *model) buildCommit(r dumpedRecord) *Commit {
 		}
 		delete(m.records, xid)
 	}
+	slices.Sort(c.Locked)
+	c.Locked = slices.Compact(c.Locked)
+	for path := range strings.FieldsSeq(textBetween(r.description, "; rels:", ";")) {
+		c.Dropped = append(c.Dropped, File{parseNumber(filepath.Base(filepath.Dir(path))), parseNumber(filepath.Base(path))})
+	}
 	c.Changes = slices.SortedFunc(maps.Values(changes), func(a, b Change) int {
 		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(a.Number, b.Number))
 	})
@@ -174,6 +180,12 @@ func (m *model) buildCommit(r dumpedRecord) *Commit {
 }
 
 func (m *model) addRecord(c *Commit, changes map[File]Change, r dumpedRecord) {
+	if r.manager == "Standby" {
+		for _, match := range lockedOID.FindAllStringSubmatch(r.description, -1) {
+			c.Locked = append(c.Locked, parseNumber(match[1]))
+		}
+		return
+	}
 	if r.manager == "Storage" || isOpaque(r) {
 		c.CreatesStorage = c.CreatesStorage || r.manager == "Storage" && r.kind == "CREATE"
 		c.Incomplete = c.Incomplete || isOpaque(r)
