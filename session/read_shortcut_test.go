@@ -311,6 +311,7 @@ func sleepOnShortcut(t *testing.T, p *proxy, app string, seconds int) (conn *pgc
 		if err := result(); err != nil && sqlState(err) != "57014" {
 			t.Fatal(err)
 		}
+		t.Log("the read stayed in a task:", queryString(t, client, "show lsnproxy.route"))
 		return false
 	})
 	return conn, result

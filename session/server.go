@@ -114,7 +114,7 @@ type Server struct {
 	authState         // login_auth.go: client authentication
 	clientGauges      // numbers of connected clients
 	serverStats       // stats_counters.go: event counters
-	sharedConsistency // read_level.go: what all sessions know about the leader's commits
+	sharedConsistency // read_placement.go: what all sessions know about the leader's commits
 	barrier           pauseBarrier
 	peerClients       PeerClients // nil if there are no other proxies
 	cutover           cutoverState

@@ -144,16 +144,14 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
 		return s.awaitCurrentTxnFollower(s.describeTxnRead())
 	case !b.class.Multi:
-		s.rollBackFailedFollowerTxn()
-		return nil
+		return s.leaveFollowerToEndTxn(b, &b.class)
 	}
 	text, class, err := s.leadingCommitOrRollback()
 	switch {
 	case err != nil || text == nil:
 		return err
-	case class.Reason != route.ReasonSavepoint: // a failed transaction has lost its isolation level and access mode (AbortTransaction in access/transam/xact.c)
-		s.rollBackFailedFollowerTxn()
-		return nil
+	case class.Reason != route.ReasonSavepoint:
+		return s.leaveFollowerToEndTxn(b, &class)
 	}
 	if err := s.recoverFailedTxn(string(text)); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
@@ -168,6 +166,29 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	if err != nil {
 		return err
 	}
+	return s.failTxnAgain()
+}
+
+// leaveFollowerToEndTxn handles a failed transaction whose batch begins by ending it with the given statement. AND CHAIN
+// inherits its modes only if it has failed in a savepoint, or has inherited them itself. Replaying the record repeats both.
+func (s *session) leaveFollowerToEndTxn(b *batch, end *route.Class) error {
+	switch {
+	case !end.Chain || !s.txn.Record().MayHaveSavepoints():
+		s.rollBackFailedFollowerTxn()
+		return nil
+	case s.isTxnFullyRecorded():
+		if err := s.moveTxnToLeader(b); err != nil {
+			return err
+		}
+		return s.failTxnAgain()
+	case s.batchMayReadRows(b): // the next transaction may be read-only, and the follower makes sure of that
+		return s.awaitCurrentTxnFollower(s.describeTxnRead())
+	}
+	return nil
+}
+
+// failTxnAgain makes a transaction fail that the proxy has recovered or replayed.
+func (s *session) failTxnAgain() error {
 	if s.forceTxnFailure(); s.serverConn == nil {
 		return &errTxnAborted
 	}

@@ -124,7 +124,7 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"SET ROLE and chain", queries(beginRepeatable, first, "set role boss"), queries("commit and chain", state, "rollback", state), ""},
 		{"SET in the string", queries(beginRepeatable, first, "set work_mem = 777; commit; begin read only"), queries(state, "rollback", state), ""},
 		{"SET and an error", queries(beginRepeatable, first, "set work_mem = 777; commit; begin read only", "select 1/0"), queries("rollback; "+state, state), ""},
-		{"computed setting", queries(beginRepeatable, "select set_config('app.t', (select v::text from changed), false)"), queries("commit and chain", state), ""},
+		{"computed setting", queries(beginRepeatable, first, "select set_config('app.t', (select v::text from changed), false)"), queries("commit and chain", state), ""},
 		{"local setting and chain", queries(beginRepeatable, "select set_config('app.u', 'a', true)", first, "commit and chain"), queries("select pg_advisory_xact_lock_shared(1)"), ""},
 		{"SET ROLE beside a cursor", queries(beginCommitted, cursor, "set role boss", "close c"), queries(state), ""},
 		{"several SETs beside a cursor", queries(beginCommitted, cursor, "set local work_mem = 777; set local app.t = 'a'", "close c"), queries(state), ""},

@@ -143,9 +143,7 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 		err = s.beginTxnOnFollower(b)
 	}
 	if err == nil && failed {
-		if s.forceTxnFailure(); s.serverConn == nil {
-			err = &errTxnAborted
-		}
+		err = s.failTxnAgain()
 	}
 	if err != nil {
 		s.txn.DeferAgain()

@@ -189,7 +189,9 @@ func (t *Txn) RecordOnFollower(b *Batch, o *Outcome, policy *placement.Policy) {
 	}
 	switch {
 	case o.Ended && b.Chains && knowsBegin:
-		*r = Record{modes: r.modes, entries: []Entry{CommandEntry(r.entries[0].sql)}, pinnedIsolation: r.pinnedIsolation, policy: eventualPolicy}
+		// An error resets the modes that BEGIN has set, but not inherited ones (AbortTransaction in access/transam/xact.c).
+		begin := []Entry{CommandEntry(r.entries[0].sql), CommandEntry("ROLLBACK AND CHAIN")}
+		*r = Record{modes: r.modes, entries: begin, pinnedIsolation: r.pinnedIsolation, policy: eventualPolicy}
 	case o.Ended:
 		*r = Record{entries: []Entry{{}}, incomplete: true, policy: eventualPolicy}
 		if b.ReadsAfterEnd { // the follower was checked for that

@@ -202,7 +202,7 @@ func (r *Record) Replay(next Next) iter.Seq[Step] {
 // steps returns the steps of one entry. Those that it does not need are zero.
 func (e *Entry) steps(next Next) [2]Step {
 	p := e.portal
-	reopens := p != nil && p.open && p.isFinished() && !(next.ReplacesUnnamedPortal && p.name == "")
+	reopens := p != nil && p.open && p.isFinished()
 	switch {
 	case reopens && (e.kind == commandEntry || e.kind == boundEntry):
 		return [2]Step{{Kind: RunInPortal, Portal: p}}
@@ -210,7 +210,7 @@ func (e *Entry) steps(next Next) [2]Step {
 		return [2]Step{{Kind: RunBound, Portal: p}}
 	case reopens && e.kind == noEntry:
 		return [2]Step{{Kind: TryInPortal, Portal: p}}
-	case reopens && p.isQuery:
+	case reopens && p.isQuery && !(next.ReplacesUnnamedPortal && p.name == ""):
 		return [2]Step{{SQL: e.sql}, {Kind: EmptyPortal, Portal: p}}
 	case e.kind == readEntry && !next.TakesSnapshot:
 		return [2]Step{{SQL: SnapshotSQL}}

@@ -77,7 +77,7 @@ func TestReplay(t *testing.T) {
 		"execute: explain analyze table t":                       "SELECT 1",
 		"execute: show timezone":                                 "try : show timezone",
 		"bind: set a.b = 'x' | table t":                          "SELECT 1",
-		"set local a.b = 'x' | commit and chain | table t":       "SELECT 1",
+		"set local a.b = 'x' | commit and chain | table t":       "ROLLBACK AND CHAIN | SELECT 1",
 		"commit; begin":                                          "cannot move",
 		"fetch: table t":                                         "cannot move",
 		"bind p: table t":                                        "cannot move",
