@@ -8,5 +8,9 @@
 // is the oracle, so the generator does not need to know the correct responses; it only has to avoid
 // nondeterministic ones.
 //
-// The comments on normalizer and isAllowedDifference list what the comparison ignores, and why.
+// [GenerateTransactions] builds scenes of transactions, in which another session writes and migrates
+// while replay is paused. A [Cluster] plays those on its leader and through a proxy (txn_*.go).
+//
+// The comments on normalizer and isAllowedDifference list what the comparison ignores, and why. For
+// transaction scenes, see also maskTxnValues and isDocumentedRefusal.
 package equivalence

@@ -2,14 +2,16 @@ package equivalence
 
 import "net"
 
-// Event is something that happens to a proxy during a test scenario, such as a reload, and that no
-// client may notice.
+// Event is something that happens to a proxy or its servers during a test scenario, such as a reload,
+// and that no client may notice.
 type Event string
 
 // The events.
 const (
 	TakeOver Event = "take over" // a new process takes the clients
 	Reload   Event = "reload"    // the configuration is reloaded
+	Pause    Event = "pause"     // the followers stop replay, unless it is stopped
+	Resume   Event = "resume"    // the followers catch up, and the proxy reads from them again
 )
 
 // eventType is the message type that marks a step as an Event. The protocol has no message of this

@@ -29,6 +29,8 @@ const firstUserOID = 16384
 //     bound.
 //   - The source location in the fatal error 08P01 (protocol violation), which the proxy must send
 //     itself because it reads the client's messages.
+//   - The file and line in the error for a changed result type, which the proxy sends itself. Drivers
+//     use only the routine.
 //   - The source location in errors at login, and the messages before a refused login. It does not
 //     matter whether authentication succeeds before or after an invalid parameter is detected.
 //   - The order of parameters that are reported together, at login and on PostgreSQL 16 and later.
@@ -61,6 +63,7 @@ func (v *normalizer) formatMessage(typ byte, body []byte) string {
 	case wire.ErrorResponse, wire.NoticeResponse:
 		body = functionSchemaPattern.ReplaceAll(body, []byte("PL/pgSQL function "))
 		body = tempNamePattern.ReplaceAll(body, []byte("pg_${1}_N"))
+		body = revalidationPattern.ReplaceAll(body, []byte("$1"))
 		if code := string(wire.Field(append([]byte("E0000"), body...), 'C')); v.login || code == "25P02" || code == "08P01" && strings.HasPrefix(string(body), "SFATAL") {
 			body = sourceLocationPattern.ReplaceAll(body, nil)
 		}
@@ -71,6 +74,7 @@ func (v *normalizer) formatMessage(typ byte, body []byte) string {
 var (
 	tempNamePattern       = regexp.MustCompile(`pg_(temp|toast)_[0-9]+`)
 	functionSchemaPattern = regexp.MustCompile(`PL/pgSQL function (eq|s[0-9])\.`)
+	revalidationPattern   = regexp.MustCompile("Fplancache\\.c\x00L[0-9]+\x00(RRevalidateCachedQuery\x00)")
 	sourceLocationPattern = regexp.MustCompile("F[a-zA-Z_]+\\.c\x00L[0-9]+\x00R[a-zA-Z_]+\x00")
 )
 

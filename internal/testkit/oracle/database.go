@@ -95,7 +95,7 @@ func (d *database) connectClients(ctx context.Context) error {
 // connection on which DDL ran.
 func (d *database) awaitCatalog(ctx context.Context) error {
 	var node string
-	if err := poll(ctx, "the proxy to load the catalog", func() (bool, error) {
+	if err := Poll(ctx, "the proxy to load the catalog", func() (bool, error) {
 		if err := d.unpin(ctx, d.proxied[0]); err != nil {
 			return false, err
 		}

@@ -17,13 +17,39 @@ const (
 	emptyCommitSQL = "SELECT pg_logical_emit_message(true, '', '')"
 )
 
-// replication controls replay on all followers.
-type replication struct {
+// Replay controls replay on all followers.
+type Replay struct {
 	leader    *session
 	followers []*session
 }
 
-func (r *replication) configure(ctx context.Context, sql string) error {
+// ConnectReplay connects to the servers at the given addresses as the user postgres.
+func ConnectReplay(ctx context.Context, leader string, followers []string) (*Replay, error) {
+	admin := login{role: "postgres"}
+	s, err := connect(ctx, leader, "postgres", admin)
+	if err != nil {
+		return nil, err
+	}
+	r := &Replay{leader: s}
+	for _, address := range followers {
+		if s, err = connect(ctx, address, "postgres", admin); err != nil {
+			r.Close(ctx)
+			return nil, err
+		}
+		r.followers = append(r.followers, s)
+	}
+	return r, nil
+}
+
+// Close closes the connections. It does not resume replay.
+func (r *Replay) Close(ctx context.Context) {
+	_ = r.leader.Close(ctx)
+	for _, follower := range r.followers {
+		_ = follower.Close(ctx)
+	}
+}
+
+func (r *Replay) configure(ctx context.Context, sql string) error {
 	for _, follower := range r.followers {
 		for _, statement := range []string{sql, reloadSQL} {
 			if err := follower.exec(ctx, statement); err != nil {
@@ -34,7 +60,7 @@ func (r *replication) configure(ctx context.Context, sql string) error {
 	return nil
 }
 
-func (r *replication) holdsOnAllFollowers(ctx context.Context, condition string) (bool, error) {
+func (r *Replay) holdsOnAllFollowers(ctx context.Context, condition string) (bool, error) {
 	for _, follower := range r.followers {
 		if value, err := follower.queryValue(ctx, "SELECT "+condition); value != "t" {
 			return false, err
@@ -43,12 +69,12 @@ func (r *replication) holdsOnAllFollowers(ctx context.Context, condition string)
 	return true, nil
 }
 
-// stop returns when no follower replays any further WAL.
-func (r *replication) stop(ctx context.Context) error {
+// Stop returns when no follower replays any further WAL.
+func (r *Replay) Stop(ctx context.Context) error {
 	if err := r.configure(ctx, stopReplaySQL); err != nil {
 		return err
 	}
-	return poll(ctx, "replay to stop", func() (bool, error) {
+	return Poll(ctx, "replay to stop", func() (bool, error) {
 		if err := r.leader.exec(ctx, emptyCommitSQL); err != nil {
 			return false, err
 		}
@@ -56,8 +82,8 @@ func (r *replication) stop(ctx context.Context) error {
 	})
 }
 
-// resume returns when all followers have replayed every commit.
-func (r *replication) resume(ctx context.Context) error {
+// Resume returns when all followers have replayed every commit.
+func (r *Replay) Resume(ctx context.Context) error {
 	if err := r.configure(ctx, resumeReplaySQL); err != nil {
 		return err
 	}
@@ -65,13 +91,13 @@ func (r *replication) resume(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return poll(ctx, "the followers to catch up", func() (bool, error) {
+	return Poll(ctx, "the followers to catch up", func() (bool, error) {
 		return r.holdsOnAllFollowers(ctx, "pg_last_wal_replay_lsn() > "+literal(end))
 	})
 }
 
-// poll waits until a condition holds, it fails, or 30 seconds have passed.
-func poll(ctx context.Context, what string, condition func() (bool, error)) error {
+// Poll waits until a condition holds, it fails, or 30 seconds have passed.
+func Poll(ctx context.Context, what string, condition func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for pause := time.Millisecond; ; pause = min(2*pause, 20*time.Millisecond) {

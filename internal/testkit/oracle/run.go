@@ -56,8 +56,8 @@ func (r *Report) FollowerShare() float64 {
 // run is the state that the databases of one run share.
 type run struct {
 	Options
-	replication replication
-	databases   []*database
+	replay    *Replay
+	databases []*database
 
 	mu       sync.Mutex
 	report   Report
@@ -66,18 +66,23 @@ type run struct {
 
 // Run plays the rounds. It returns an error if it could not go on; wrong answers are in the report.
 func Run(ctx context.Context, o Options) (*Report, error) {
-	r := &run{Options: o, report: Report{Unchanged: map[string]Count{}, Effective: map[string]int{}}}
+	replay, err := ConnectReplay(ctx, o.Leader, o.Followers)
+	if err != nil {
+		return nil, err
+	}
+	defer replay.Close(ctx)
+	r := &run{Options: o, replay: replay, report: Report{Unchanged: map[string]Count{}, Effective: map[string]int{}}}
 	defer func() {
 		for _, s := range r.sessions {
 			_ = s.Close(ctx) // the run's result does not depend on it
 		}
 	}()
-	err := r.setUp(ctx)
+	err = r.setUp(ctx)
 	for round := 0; round < o.Rounds*(writeRounds+1) && err == nil && len(r.report.Differences) == 0; round++ {
 		err = r.playRound(ctx, round%(writeRounds+1) == writeRounds)
 	}
 	if err == nil {
-		err = r.replication.resume(ctx)
+		err = r.replay.Resume(ctx)
 	}
 	return &r.report, err
 }
@@ -94,18 +99,9 @@ func (r *run) connect(ctx context.Context, address, database string, l login) (*
 }
 
 func (r *run) setUp(ctx context.Context) error {
-	var servers []*session
-	for _, address := range append([]string{r.Leader}, r.Followers...) {
-		s, err := r.connect(ctx, address, "postgres", login{role: "postgres"})
-		if err != nil {
-			return err
-		}
-		servers = append(servers, s)
-	}
-	r.replication = replication{leader: servers[0], followers: servers[1:]}
 	for i := range r.Databases {
 		d := newDatabase(r, i)
-		if err := r.replication.leader.exec(ctx, d.createSQL()); err != nil {
+		if err := r.replay.leader.exec(ctx, d.createSQL()); err != nil {
 			return err
 		}
 		r.databases = append(r.databases, d)
@@ -113,7 +109,7 @@ func (r *run) setUp(ctx context.Context) error {
 	if err := r.inAllDatabases(ctx, (*database).createSchema); err != nil {
 		return err
 	}
-	if err := r.replication.resume(ctx); err != nil {
+	if err := r.replay.Resume(ctx); err != nil {
 		return err
 	}
 	return r.inAllDatabases(ctx, (*database).connectClients)
@@ -135,19 +131,19 @@ func (r *run) inAllDatabases(ctx context.Context, step func(*database, context.C
 
 // playRound lets the followers and the proxy catch up, stops replay, and plays a change in each database.
 func (r *run) playRound(ctx context.Context, ddl bool) error {
-	if err := r.replication.resume(ctx); err != nil {
+	if err := r.replay.Resume(ctx); err != nil {
 		return err
 	}
 	if err := r.inAllDatabases(ctx, (*database).awaitCatalog); err != nil {
 		return err
 	}
-	if err := poll(ctx, "the proxy to track all databases", func() (bool, error) {
+	if err := Poll(ctx, "the proxy to track all databases", func() (bool, error) {
 		tracked, err := r.Tracked()
 		return tracked >= len(r.databases), err
 	}); err != nil {
 		return err
 	}
-	if err := r.replication.stop(ctx); err != nil {
+	if err := r.replay.Stop(ctx); err != nil {
 		return err
 	}
 	if ddl {
