@@ -55,14 +55,11 @@ func (r *txnRun) expectSameResponses(t *testing.T, scene equivalence.Scene) {
 	t.Errorf("%v\n%v", o.Difference, o.Scene[:o.Difference.Step+1])
 }
 
-// playSeeds plays a scene for each seed from first on, in a subtest that is named after the seed.
-func (r *txnRun) playSeeds(t *testing.T, first uint64, scenes int) {
-	for seed := first; seed < first+uint64(scenes); seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			r.expectSameResponses(t, equivalence.GenerateTransactions(seed, r.without...))
-		})
-	}
-	t.Logf("%+v", r.coverage)
+// playSeed plays a generated scene in a subtest that is named after its seed.
+func (r *txnRun) playSeed(t *testing.T, seed uint64) {
+	t.Run(fmt.Sprint(seed), func(t *testing.T) {
+		r.expectSameResponses(t, equivalence.GenerateTransactions(seed, r.without...))
+	})
 }
 
 // expectCoverage fails the test if the scenes proved too little. The limits are far below the usual
@@ -84,6 +81,11 @@ const staleScene = `
 1 Q"fetch c\x00"
 `
 
+// txnSeeds include seeds that find these faults in release cd9ba3c9: a stale read on a follower (6, 57), a
+// transaction that ends when its COMMIT is prepared (2), and a time (30) or a setting (38) that changes
+// when the transaction moves. After a change to the generator, find new ones with -random.demo.
+var txnSeeds = []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 30, 38, 57}
+
 // TestRandomTransactions plays transaction scenes with fixed seeds.
 func TestRandomTransactions(t *testing.T) {
 	t.Parallel()
@@ -97,6 +99,9 @@ func TestRandomTransactions(t *testing.T) {
 			return o.Difference != nil && o.Difference.Step == len(scene)-1
 		})
 	})
-	r.playSeeds(t, 1, 32)
+	for _, seed := range txnSeeds {
+		r.playSeed(t, seed)
+	}
+	t.Logf("%+v", r.coverage)
 	r.expectCoverage(t)
 }

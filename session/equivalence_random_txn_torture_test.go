@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	randomScenes  = flag.Int("random.scenes", 1000, "how many transaction scenes to play")
+	randomScenes  = flag.Uint("random.scenes", 1000, "how many transaction scenes to play")
 	randomShrinks = flag.Int("random.shrinks", 3, "how many transaction scenes with a difference to minimize")
 	randomFiles   = flag.String("random.files", "", "play the transaction scenes in the files that match this pattern, instead of generated ones")
 	randomDemo    = flag.Bool("random.demo", false, "play transaction scenes on the cluster and proxy of the lsnproxy demo that started the test")
@@ -39,7 +39,10 @@ func TestTortureRandomTransactions(t *testing.T) {
 		seed = rand.Uint64N(1 << 40)
 	}
 	t.Logf("-random.seed %d", seed)
-	r.playSeeds(t, seed, *randomScenes)
+	for n := range uint64(*randomScenes) {
+		r.playSeed(t, seed+n)
+	}
+	t.Logf("%+v", r.coverage)
 	// A few scenes, or a few topics, need not reach everything.
 	if *randomSeed == 0 && *randomScenes >= 100 && *randomWithout == "" {
 		r.expectCoverage(t)

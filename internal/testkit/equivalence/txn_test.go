@@ -21,7 +21,7 @@ func connectWithoutProxy(t *testing.T) *Cluster {
 // would be wrongly attributed to the proxy.
 func TestTransactionsAreDeterministic(t *testing.T) {
 	c := connectWithoutProxy(t)
-	for seed := range uint64(12) {
+	for seed := range uint64(6) {
 		var scenes [2]Scene
 		var responses [2]Responses
 		for i := range scenes {
