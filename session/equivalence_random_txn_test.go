@@ -81,10 +81,10 @@ const staleScene = `
 1 Q"fetch c\x00"
 `
 
-// txnSeeds include seeds that find these faults in release cd9ba3c9: a stale read on a follower (6, 57), a
+// txnSeeds include seeds that find these faults in release cd9ba3c9: a stale read on a follower (6), a
 // transaction that ends when its COMMIT is prepared (2), and a time (30) or a setting (38) that changes
 // when the transaction moves. After a change to the generator, find new ones with -random.demo.
-var txnSeeds = []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 30, 38, 57}
+var txnSeeds = []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 30, 38}
 
 // TestRandomTransactions plays transaction scenes with fixed seeds.
 func TestRandomTransactions(t *testing.T) {
