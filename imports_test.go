@@ -26,7 +26,7 @@ var importRules = map[string]allowedImports{
 	".":                    {},
 	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/agent internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy internal/rejoin", "cobra systemd"},
 	"admin":                {"", "prometheus"},
-	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/readplan internal/txn internal/querystats internal/sessionstate internal/setting internal/standbycheck internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
+	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/readplan internal/txn internal/prepared internal/sqltext internal/querystats internal/sessionstate internal/setting internal/standbycheck internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/agentproto internal/pgops internal/rejoin internal/servers", "pgx"},
 	"internal/agent":       {"internal/agentproto internal/pgops internal/pgproc internal/rejoin internal/servers lsn", "pgx"},
 	"internal/agentproto":  {"lsn", ""},
@@ -41,6 +41,8 @@ var importRules = map[string]allowedImports{
 	"internal/clienterr":   {"internal/auth pool backend wire", ""},
 	"internal/readplan":    {"internal/memory internal/placement route lagwatch topology lsn", ""},
 	"internal/txn":         {"internal/placement route lsn wire", ""},
+	"internal/prepared":    {"internal/sessionstate internal/sqltext internal/variable backend route wire", ""},
+	"internal/sqltext":     {"route", ""},
 	"internal/memory":      {"topology lsn", ""},
 	"route":                {"route/internal/lex internal/placement topology", ""}, // the last two only for deprecated aliases
 	"internal/placement":   {"topology lsn", ""},

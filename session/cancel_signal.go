@@ -101,7 +101,7 @@ func (s *session) currentQueryText() string {
 		case st.typ == wire.Query && s.cycle.batchLen >= st.off+st.size && st.size > 0:
 			text = wire.Body(s.clientIn.Bytes()[st.off : st.off+st.size])
 		case st.stmt != nil:
-			text = st.stmt.body
+			text = st.stmt.Body
 		default:
 			continue
 		}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -197,7 +198,7 @@ func newSignalDeniedError(terminate, needsSuperuser bool) *wire.Error {
 // parseCancelOrTerminateCall returns the parsed call if the batch executes a single call of pg_cancel_backend
 // or pg_terminate_backend and nothing else.
 func (s *session) parseCancelOrTerminateCall(b *batch) (call route.SignalCall, ok bool) {
-	if !b.complete || !s.onLeader || s.txn.ServerStatus() == wire.Failed || s.syntax != defaultSyntax {
+	if !b.complete || !s.onLeader || s.txn.ServerStatus() == wire.Failed || s.syntax != sqltext.DefaultSyntax {
 		return call, false
 	}
 	var steps []*step
@@ -221,7 +222,7 @@ func (s *session) parseCancelOrTerminateCall(b *batch) (call route.SignalCall, o
 	bind := s.stepBody(steps[0])
 	bound, _, _ := wire.CString(bind)
 	executed, _, _ := wire.CString(s.stepBody(steps[1]))
-	text, _, _ := wire.CString(steps[0].stmt.body)
+	text, _, _ := wire.CString(steps[0].stmt.Body)
 	if call, ok = route.ParseSignalCall(text); ok && call.PID == 0 {
 		call.PID = parsePIDFromBind(bind)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -14,7 +15,7 @@ import (
 // database is the state that the sessions of one database share across event loops.
 type database struct {
 	*definitions.Database
-	statements  statementRegistry
+	statements  *prepared.Registry
 	customReads customSettingReads
 	snapshots   exportedSnapshots
 	users       map[string]*userState // guarded by Server.mu
@@ -38,7 +39,7 @@ func (s *Server) getOrCreateDatabaseState(login backend.Login) (*database, *user
 	d := s.mu.databases[name]
 	if d == nil {
 		d = &database{Database: s.catalogs.Database(name), users: make(map[string]*userState), firstLoginAt: time.Now()}
-		d.statements.storedBytes = &s.storedBytes
+		d.statements = prepared.NewRegistry(&s.storedBytes)
 		s.mu.databases[name] = d
 	}
 	u := d.users[login.User]

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -40,7 +41,7 @@ type unclassifiedStatements struct {
 // unclassifiedStatementInfo records what was known about a statement when it ran, for classifying it again
 // after a catalog reload.
 type unclassifiedStatementInfo struct {
-	reading         textReading
+	reading         sqltext.Reading
 	changesSchema   bool // the statement was known to be DDL
 	changesDefaults bool // the statement was known to change the defaults of new sessions
 }
@@ -216,8 +217,8 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, load *defin
 			s.task.Yield()
 			read = 0
 		}
-		masked, _ := info.reading.maskForCatalog([]byte(text)) // it was masked before
-		c := route.Classify(masked, info.reading.standardStrings, load.Catalog)
+		masked, _ := info.reading.MaskForCatalog([]byte(text)) // it was masked before
+		c := route.Classify(masked, info.reading.StandardStrings, load.Catalog)
 		c.Schema, c.Defaults = c.Schema && !info.changesSchema, c.Defaults && !info.changesDefaults
 		all.mergeClass(c)
 	}

@@ -198,3 +198,13 @@ func (s *session) mayLackRoleChange(node int) bool {
 func (s *session) waitsForFormerLeader() bool {
 	return s.queuedForLeader != noNode && int(s.queuedForLeader) != s.srv.board.View().Leader
 }
+
+// mustWaitForLeaderConn reports whether all connections to the leader belong to other sessions.
+func (s *session) mustWaitForLeaderConn() bool {
+	leader := s.srv.board.View().Leader
+	if leader == topology.NoLeader {
+		return true
+	}
+	request := s.poolRequest()
+	return (s.home == nil || s.home.Homeless()) && !s.poolGroup(leader).HasRoom(&request)
+}

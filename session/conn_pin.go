@@ -101,7 +101,7 @@ func (s *session) confirmScopedPins() error {
 	c.ScopedPins, c.PinSchemas = 0, ""
 	usable := ""
 	var err error
-	if !s.unnamedTooLong {
+	if !s.statements.UnnamedTooLong {
 		err = s.queryAfterBatch(func() (err error) {
 			if usable, err = s.queryValue(usableSchemaQuery(schemas)); err != nil {
 				s.setPinReasons(s.pins | pins&^route.PinSequence) // the state may have been lost with the connection
@@ -154,7 +154,7 @@ func (s *session) refreshPinReasonsFromServer() error {
 			return err
 		}
 	}
-	if s.unnamedTooLong { // the query would drop the unnamed statement, which was too long to store and so cannot be prepared again
+	if s.statements.UnnamedTooLong { // the query would drop the unnamed statement, which was too long to store and so cannot be prepared again
 		return nil
 	}
 	var found string
@@ -177,7 +177,7 @@ func (s *session) refreshPinReasonsFromServer() error {
 		}
 	}
 	if pins&^s.pins&route.PinTemporary != 0 {
-		s.forceReprepareOfStatements()
+		s.statements.ExpireCopies()
 	}
 	s.setPinReasons(pins)
 	return nil
@@ -192,13 +192,13 @@ func (s *session) recordDeallocateOrDiscard(class *route.Class) {
 	case class.Multi: // nothing to do: the statements are prepared under the client's own names, so the server tracks them
 	case failed: // the command had no effect
 	case class.Reset == route.ResetDeallocate:
-		s.forgetStatement(class.Name)
+		s.statements.Forget(class.Name)
 		if stmts := &s.serverConn.Statements; stmts.Placeholder == class.Name {
 			stmts.Placeholder = ""
 		}
 	default:
 		s.serverConn.Statements.Clear()
-		s.forgetNamedStatements()
+		s.statements.ForgetNamed()
 	}
 	if class.Reset == route.ResetDiscardAll && s.cycle.hasExecute && !s.cycle.failed {
 		// DISCARD ALL does not unload libraries, close connections that the backend itself has

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -114,15 +116,15 @@ func (s *session) findCursorBeingDescribed() *bufferedCursor {
 type cursorRequest struct {
 	route.CursorCommand
 	text             []byte
-	stmt             *statement // the unnamed statement; nil for a Query
-	paramTypes       []byte     // the part of the Parse message after the SQL text
-	bindTail         []byte     // the part of the Bind message after the portal and statement names
-	wantsDescription bool       // the client expects a RowDescription
+	stmt             *prepared.Statement // the unnamed statement; nil for a Query
+	paramTypes       []byte              // the part of the Parse message after the SQL text
+	bindTail         []byte              // the part of the Bind message after the portal and statement names
+	wantsDescription bool                // the client expects a RowDescription
 }
 
 // parseCursorRequest parses the current batch as a cursorRequest, and reports whether it is one.
 func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
-	if b.class.Reason != route.ReasonCursor || s.syntax != defaultSyntax {
+	if b.class.Reason != route.ReasonCursor || s.syntax != sqltext.DefaultSyntax {
 		return r, false
 	}
 	typ, body, rest := cutMessage(s.clientIn.Bytes()[:b.size])
@@ -138,7 +140,7 @@ func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
 		r.stmt, r.wantsDescription = s.cycle.steps[0].stmt, string(rest) == describePortalMessage+executeSyncMessages
 		ok = ok && typ == wire.Bind && (r.wantsDescription || string(rest) == executeSyncMessages) && requestsTextFormat(r.bindTail)
 	}
-	if !ok || r.stmt != nil && !s.isWellFormedParse(r.stmt.body) || !s.isValidlyEncoded(r.text) {
+	if !ok || r.stmt != nil && !s.isWellFormedParse(r.stmt.Body) || !s.isValidlyEncoded(r.text) {
 		return r, false
 	}
 	r.CursorCommand, ok = route.ParseCursorCommand(r.text)
@@ -219,7 +221,7 @@ func (s *session) fetchBufferedCursor(c *bufferedCursor, r *cursorRequest) error
 // respondToCursorRequest sends the response that a server would send. description is nil if the
 // command returns no rows.
 func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, rows [][]byte, tag string) error {
-	s.rememberStatement("", r.stmt) // a Query drops the unnamed statement, and a Parse replaces it
+	s.statements.Remember("", r.stmt) // a Query drops the unnamed statement, and a Parse replaces it
 	return s.sendCursorResponse(func(p []byte) []byte {
 		if r.stmt != nil {
 			p = wire.AppendEmpty(wire.AppendEmpty(p, wire.ParseComplete), wire.BindComplete)

@@ -29,11 +29,11 @@ type capturedResponse struct {
 // transaction.
 func (s *session) runAndCaptureResponse(request []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
-	in, savedCycle, unnamed := s.clientIn, s.cycle, s.unnamed
-	s.clientIn, s.cycle, s.unnamed, s.capture = wire.Buffer{}, cycle{}, nil, result
+	in, savedCycle, unnamed := s.clientIn, s.cycle, s.statements.Unnamed
+	s.clientIn, s.cycle, s.statements.Unnamed, s.capture = wire.Buffer{}, cycle{}, nil, result
 	defer func() {
 		s.cycle.releaseBuffers(s.loopState)
-		s.clientIn, s.cycle, s.unnamed, s.capture = in, savedCycle, unnamed, nil
+		s.clientIn, s.cycle, s.statements.Unnamed, s.capture = in, savedCycle, unnamed, nil
 		s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
 	}()
 	s.clientIn.Attach(request)

@@ -111,7 +111,7 @@
 // # Concurrency
 //
 // A session and its loopState are used only on their event loop, and need no locks. Other goroutines reach a
-// session through postToLoop. State that several loops share (Server, database, statementRegistry) uses mutexes or
+// session through postToLoop. State that several loops share (Server, database, prepared.Registry) uses mutexes or
 // atomics. Methods that wait for every loop, such as [Server.Stat] and [Server.List], must not be called on a loop.
 //
 // # Files
@@ -125,7 +125,7 @@
 //   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
 //   - conn_*.go: acquiring, pinning, resetting, losing and abandoning server connections; home connections; pool modes.
 //   - txn_*.go: deferred, failed and lost transactions, moving one to another server, rewritten tables, and exported snapshots.
-//   - prepared*.go: steps, and prepared statements that sessions share.
+//   - prepared*.go: preparing a session's statements (package prepared) on its connection.
 //   - settings*.go: tracking a session's settings and applying them to connections.
 //   - variables*.go: SET and SHOW of the proxy's variables, hints, and EXPLAIN (LSNPROXY).
 //   - catalog_*.go: the state of each database, unresolved statements, and DDL through other proxies.

@@ -10,6 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/login"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -42,7 +43,7 @@ const maxServerGreetings = 32
 type serverGreeting struct {
 	reportedNames []string // names of the reported parameters, in the server's spelling
 	notices       []byte   // the NoticeResponse messages that the server sent at login
-	syntax        sqlSyntax
+	syntax        sqltext.Syntax
 	settings      *backend.Settings
 
 	mu                sync.Mutex
@@ -54,7 +55,7 @@ type serverGreeting struct {
 // it.
 type clientGreeting struct {
 	settings     *backend.Settings
-	syntax       sqlSyntax
+	syntax       sqltext.Syntax
 	parseContext string // identifies the values of the settings that affect how statements are parsed
 	messages     []byte // the notices, and a ParameterStatus for every reported parameter
 }
@@ -62,12 +63,12 @@ type clientGreeting struct {
 // newServerGreeting builds the server's part of the login response from the ParameterStatus values
 // that the server has reported.
 func newServerGreeting(params map[string]string) *serverGreeting {
-	g := &serverGreeting{reportedNames: sortedKeys(params), syntax: defaultSyntax, settings: &backend.Settings{Begun: make(map[string]string, len(params)), AtParse: noParseSettings}}
+	g := &serverGreeting{reportedNames: sortedKeys(params), syntax: sqltext.DefaultSyntax, settings: &backend.Settings{Begun: make(map[string]string, len(params)), AtParse: noParseSettings}}
 	for name, value := range params {
 		if name == "in_hot_standby" {
 			value = "off" // the session can write, even if these parameters came from a follower
 		}
-		g.syntax.applyParameter(name, value)
+		g.syntax.ApplyParameter(name, value)
 		g.settings.Begun[strings.ToLower(name)] = value
 	}
 	return g
@@ -199,7 +200,7 @@ func (g *serverGreeting) withStartupSettings(startupSettings map[string]string) 
 	o := &clientGreeting{settings: g.initialSettings(startupSettings), syntax: g.syntax, messages: slices.Clone(g.notices)}
 	o.parseContext = parserSettingsKey(o.settings)
 	for name, value := range startupSettings {
-		o.syntax.applyParameter(name, value)
+		o.syntax.ApplyParameter(name, value)
 	}
 	for _, name := range g.reportedNames {
 		o.messages = wire.AppendParameterStatus(o.messages, name, o.settings.Of(strings.ToLower(name)))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/login"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -76,6 +77,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	s.cacheDerivedSettings(o.parseContext)
 	s.poolMode = policy.Mode
 	s.db, s.user = s.srv.getOrCreateDatabaseState(s.connSpec.login)
+	s.statements = prepared.NewSet(s.db.statements)
 	if at := int64(account.ChangedAt); account.Altered && at > s.user.alteredAt.Load() {
 		s.user.alteredAt.Store(at)
 	}

@@ -2,9 +2,9 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -17,38 +17,19 @@ import (
 // isPreparedOnConn reports whether stmt was prepared on the session's server connection after the
 // client's own Parse, so that this session may use it. The name argument is the client's name for
 // the statement.
-func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
-	onConn, parsedAt := &s.serverConn.Statements, s.parsedAt[name]
+func (s *session) isPreparedOnConn(stmt *prepared.Statement, name string) bool {
+	onConn, parsedAt := &s.serverConn.Statements, s.statements.ParsedAt(name)
 	otherConstants := s.mayAnalyzeWithOtherSettings(stmt)
 	if at := s.serverConn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.hasOtherRole(stmt)) {
 		parsedAt = at // the server would analyze an older copy again
 	}
-	return onConn.HasSince(stmt.id, parsedAt) || otherConstants && onConn.HasReservedSince(stmt.id, parsedAt, s.id)
-}
-
-// recordParseTime records the time of the client's Parse of a named statement.
-func (s *session) recordParseTime(name string, at uint64) {
-	if s.parsedAt == nil {
-		s.parsedAt = make(map[string]uint64)
-	}
-	s.parsedAt[name] = at
-}
-
-// forceReprepareOfStatements makes the session prepare each of its statements again at the statement's
-// next use. PostgreSQL itself parses statements again when the search path changes, including when
-// a session's first temporary object adds the temporary schema to the path. The proxy cannot rely
-// on that, because a shared connection may have the temporary schema already.
-func (s *session) forceReprepareOfStatements() {
-	now := backend.Tick()
-	for name := range s.statements {
-		s.recordParseTime(name, now)
-	}
+	return onConn.HasSince(stmt.ID, parsedAt) || otherConstants && onConn.HasReservedSince(stmt.ID, parsedAt, s.id)
 }
 
 // tempCreation describes the last queued message that may create a temporary object.
 type tempCreation struct {
 	at   uint64 // logical time; 0 before the first message
-	stmt *statement
+	stmt *prepared.Statement
 }
 
 // expireIfShadowed is called before st is queued in a batch that creates temporary objects. It makes a Bind
@@ -61,28 +42,11 @@ func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreat
 		return
 	}
 	if st.stmt != last.stmt {
-		conn.Statements.ExpireIfBefore(st.stmt.id, last.at)
+		conn.Statements.ExpireIfBefore(st.stmt.ID, last.at)
 	}
 	if s.classifyStatement(st.stmt).Temporary {
 		*last = tempCreation{at: backend.Tick(), stmt: st.stmt}
 	}
-}
-
-// statementForNewPath returns the statement that replaces st after a change of search_path. It keeps the
-// types of st, as a server does. The caller must release st.
-func (s *session) statementForNewPath(st *statement) *statement {
-	mark, body, result := "", st.portableBody(), st.resultType.Load()
-	if st.isProxyExplain() {
-		mark = explainMark
-	}
-	replacement := s.db.statements.acquire(s.parseContext+mark, s.settings.AtParse, body, s.db.ChangeCount())
-	if result != nil && st.analyzed && !storeOnce(&replacement.resultType, *result) {
-		s.db.statements.release(replacement)
-		replacement = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, s.settings.AtParse, body, s.db.ChangeCount())
-		replacement.resultType.Store(result)
-	}
-	replacement.paramDescription.CompareAndSwap(nil, st.paramDescription.Load())
-	return replacement
 }
 
 // mayHaveTempObjects reports whether the session may have temporary objects.
@@ -102,44 +66,34 @@ func mayAffectLaterParsing(class *route.Class) bool {
 // Other sessions trust the copy without a check of their own.
 func (s *session) queueParse(conn *backend.Conn, st step) {
 	stmt := st.stmt
-	if conn.Statements.Has(stmt.id) {
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
+	if conn.Statements.Has(stmt.ID) {
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.Name)
 		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: stmt})
 	} else {
 		s.evictOldestStatement(conn)
 	}
-	conn.Statements.Add(stmt.id)
+	conn.Statements.Add(stmt.ID)
 	if st.action != actionConsume {
-		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.body)
+		s.serverOut = wire.AppendParse(s.serverOut, stmt.Name, stmt.Body)
 		s.cycle.steps = append(s.cycle.steps, st)
-		s.queueDescribe(stmt.name, st)
+		s.queueDescribe(stmt.Name, st)
 		return
 	}
-	s.queueParseWithOriginalSettings(stmt.name, st)
+	s.queueParseWithOriginalSettings(stmt.Name, st)
 }
 
 // handleChangedTypes is called when the client's Parse of a statement that sessions share gives other
 // types than the recorded ones. This means that DDL has run without the proxy seeing it. Sessions that
 // prepared the statement earlier must not use the new version, and this session gets a new statement.
-func (s *session) handleChangedTypes(stmt *statement, name, params, result string) {
-	s.serverConn.Statements.Expire(stmt.id)
-	s.db.statements.unregister(stmt)
+func (s *session) handleChangedTypes(stmt *prepared.Statement, name, params, result string) {
+	s.serverConn.Statements.Expire(stmt.ID)
+	s.db.statements.Unregister(stmt)
 	s.db.RecordDDL()
-	if s.statements[name] != stmt {
+	if s.statements.Named(name) != stmt {
 		return
 	}
-	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.ChangeCount())
-	s.storeTypes(own, params, result)
-	s.rememberStatement(name, own)
-	s.recordParseTime(name, s.cycle.parsedAt)
-}
-
-// mustWaitForLeaderConn reports whether all connections to the leader belong to other sessions.
-func (s *session) mustWaitForLeaderConn() bool {
-	leader := s.srv.board.View().Leader
-	if leader == topology.NoLeader {
-		return true
-	}
-	request := s.poolRequest()
-	return (s.home == nil || s.home.Homeless()) && !s.poolGroup(leader).HasRoom(&request)
+	own := s.db.statements.Acquire(stmt.ParseContext, stmt.Settings, stmt.Body, s.db.ChangeCount())
+	own.StoreTypes(params, result, s.serverConn.DatabaseOID, s.statements.Len())
+	s.statements.Remember(name, own)
+	s.statements.SetParsedAt(name, s.cycle.parsedAt)
 }

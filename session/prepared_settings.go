@@ -1,15 +1,16 @@
 package session
 
 import (
-	"bytes"
 	"cmp"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -74,18 +75,18 @@ func maySetConstantSetting(class *route.Class) bool {
 
 // acquireStatementForParse returns the statement for a client's Parse under a new name. followsSet is true
 // if the server must be asked for the settings that decide its constants and its encoding.
-func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *statement, followsSet bool) {
+func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *prepared.Statement, followsSet bool) {
 	c, key, settings := &s.cycle, s.statementSharingKey(), s.currentParseSettings()
 	followsExecute := c.hasExecute || c.hasQueuedExecute()
 	mayDiffer := s.txn.MayHave(txn.LocalSettings) || settings != s.settings.AtParse || followsExecute && (maySetConstantSetting(&b.class) || maySetConstantSetting(&c.class))
-	followsSet = mayDiffer && (dependsOnConstantSettings(text) || !isASCII(text)) ||
+	followsSet = mayDiffer && (prepared.DependsOnConstantSettings(text) || !sqltext.IsASCII(text)) ||
 		followsExecute && (namesSetting(&b.class, "client_encoding") || namesSetting(&c.class, "client_encoding"))
 	if followsSet || key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
 		// Even within the session, the text may mean something else than at its last Parse.
-		stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
-		return stmt, followsSet && stmt.analyzed
+		stmt = s.db.statements.AcquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
+		return stmt, followsSet && stmt.Analyzed
 	}
-	return s.db.statements.acquire(key+mark, settings, body, s.db.ChangeCount()), false
+	return s.db.statements.Acquire(key+mark, settings, body, s.db.ChangeCount()), false
 }
 
 // maxComparedPath is the longest search_path that is kept for a statement, or put into a query for it.
@@ -94,29 +95,30 @@ const maxComparedPath = 1 << 10
 var parseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
 
 // queueParseSettingsQuery asks the server for the settings under which it has just prepared stmt.
-func (s *session) queueParseSettingsQuery(stmt *statement) {
+func (s *session) queueParseSettingsQuery(stmt *prepared.Statement) {
 	s.queueOpenPortal(parseSettingsQuery)
 	s.queueFetch(0, step{result: resultParseSettings, stmt: stmt})
 	s.queueClosePortal()
 }
 
 // recordParseSettings stores the result of parseSettingsQuery in stmt, which is private to the session.
-func (s *session) recordParseSettings(stmt *statement, row string) {
-	values := map[string]string{}
-	maps.Copy(values, stmt.settings.Values)
+func (s *session) recordParseSettings(stmt *prepared.Statement, row string) {
+	settings, path, values := stmt.Settings, stmt.LocalPath, map[string]string{}
+	maps.Copy(values, settings.Values)
 	for field := range strings.FieldsSeq(row) {
 		name, value, _ := setting.ParseValueField(field)
 		switch {
 		case name == "search_path":
-			stmt.localPath = new(strings.Clone(value[:min(len(value), maxComparedPath+1)]))
+			path = new(strings.Clone(value[:min(len(value), maxComparedPath+1)]))
 		case name == "role" || name == "session_authorization":
-		case value != s.parseSetting(stmt.settings, name).Value:
+		case value != s.parseSetting(stmt.Settings, name).Value:
 			values[name] = value
 		}
 	}
-	if !maps.Equal(values, stmt.settings.Values) {
-		stmt.settings = &backend.Settings{Values: values}
+	if !maps.Equal(values, stmt.Settings.Values) {
+		settings = &backend.Settings{Values: values}
 	}
+	stmt.SetParseSettings(settings, path)
 }
 
 // parseSetting returns the value of a setting for a statement that keeps the given settings from its Parse.
@@ -128,46 +130,26 @@ func (s *clientSettings) parseSetting(atParse *backend.Settings, name string) se
 	return setting.Assignment{Name: name, Value: value, HasValue: known}
 }
 
-// dependsOnConstantSettings reports whether route.ConstantSettings may affect the meaning of a prepared
-// statement: it may have a string constant or NULL (transform_null_equals). Unless the server analyzes the
-// statement at its Parse, only the meaning of a backslash is decided then.
-func dependsOnConstantSettings(text []byte) bool {
-	if !route.IsAnalyzedAtParse(text) {
-		return hasStringConstant(text) && bytes.IndexByte(text, '\\') >= 0
-	}
-	return hasStringConstant(text) || bytes.Contains(bytes.ToLower(text), []byte("null"))
-}
-
-// hasStringConstant reports whether the text may contain a string constant, in single or dollar quotes.
-func hasStringConstant(text []byte) bool {
-	for i, c := range text {
-		if c == '\'' || c == '$' && i+1 < len(text) && (text[i+1] < '0' || text[i+1] > '9') {
-			return true
-		}
-	}
-	return false
-}
-
 // hasChangedSince reports whether the session is known to have changed one of the named settings since
 // the first Parse of stmt.
-func (s *clientSettings) hasChangedSince(stmt *statement, names ...string) bool {
+func (s *clientSettings) hasChangedSince(stmt *prepared.Statement, names ...string) bool {
 	current := s.currentParseSettings()
-	return stmt.settings != nil && stmt.settings != current && slices.ContainsFunc(names, func(name string) bool {
-		return s.parseSetting(stmt.settings, name) != s.parseSetting(current, name)
+	return stmt.Settings != nil && stmt.Settings != current && slices.ContainsFunc(names, func(name string) bool {
+		return s.parseSetting(stmt.Settings, name) != s.parseSetting(current, name)
 	})
 }
 
 // hasOtherConstantSettings reports whether the session is known to have other values of
 // route.ConstantSettings than stmt was first prepared with, and whether that may matter.
-func (s *clientSettings) hasOtherConstantSettings(stmt *statement) bool {
-	return stmt.hasConstants && s.hasChangedSince(stmt, route.ConstantSettings...)
+func (s *clientSettings) hasOtherConstantSettings(stmt *prepared.Statement) bool {
+	return stmt.HasConstants && s.hasChangedSince(stmt, route.ConstantSettings...)
 }
 
 // mayAnalyzeWithOtherSettings reports whether a message that is queued now may give the connection's
 // copy of stmt other constants than its first Parse did. Any Bind or Describe can, because a server
 // analyzes a statement again after an invalidation, such as by ANALYZE.
-func (s *session) mayAnalyzeWithOtherSettings(stmt *statement) bool {
-	return stmt.hasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.hasQueuedExecute() || s.hasOtherConstantSettings(stmt))
+func (s *session) mayAnalyzeWithOtherSettings(stmt *prepared.Statement) bool {
+	return stmt.HasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.hasQueuedExecute() || s.hasOtherConstantSettings(stmt))
 }
 
 // hasQueuedExecute reports whether a statement of the client may run ahead of the next message to be queued.
@@ -176,28 +158,28 @@ func (c *cycle) hasQueuedExecute() bool { return c.sentToServer || c.executeQueu
 // settingsToRestore returns the settings of the first Parse of stmt that a Parse which is queued now may
 // lack. They apply only under the conditions in onlyIf: if the transaction has set another search path,
 // a server analyzes the statement again under the current settings.
-func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.Assignment) {
-	if stmt.settings == nil { // for example, one of the proxy's own statements
+func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf []setting.Assignment) {
+	if stmt.Settings == nil { // for example, one of the proxy's own statements
 		return nil, nil
 	}
 	class, followsExecute := &s.cycle.class, s.cycle.hasQueuedExecute()
 	add := func(names ...string) {
 		for _, name := range names {
-			restore = append(restore, s.parseSetting(stmt.settings, name))
+			restore = append(restore, s.parseSetting(stmt.Settings, name))
 		}
 	}
 	// The encoding is that of the text, and of the result's column names.
 	changed := s.hasChangedSince(stmt, "client_encoding") || followsExecute && namesSetting(class, "client_encoding")
-	if stmt.analyzed && changed || !stmt.ascii && (changed || s.txn.MayHave(txn.Constants) || followsExecute && maySetConstantSetting(class)) {
+	if stmt.Analyzed && changed || !stmt.ASCII && (changed || s.txn.MayHave(txn.Constants) || followsExecute && maySetConstantSetting(class)) {
 		add("client_encoding")
 	}
-	if !stmt.analyzed { // the query that restores settings would take a snapshot, so it must be really needed
-		if stmt.hasConstants && s.hasChangedSince(stmt, "backslash_quote", standardStringsSetting) {
+	if !stmt.Analyzed { // the query that restores settings would take a snapshot, so it must be really needed
+		if stmt.HasConstants && s.hasChangedSince(stmt, "backslash_quote", standardStringsSetting) {
 			add("backslash_quote", standardStringsSetting)
 		}
 		return restore, nil
 	}
-	if s.mayAnalyzeWithOtherSettings(stmt) || stmt.hasConstants && followsExecute && maySetConstantSetting(class) {
+	if s.mayAnalyzeWithOtherSettings(stmt) || stmt.HasConstants && followsExecute && maySetConstantSetting(class) {
 		add(route.ConstantSettings...)
 	}
 	if s.cycle.restoresRole && s.hasChangedSince(stmt, "session_authorization") {
@@ -209,7 +191,7 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 	if restore == nil || !s.txn.MayHave(txn.LocalSettings) && !(followsExecute && txn.MaySetLocalSettings(class)) {
 		return restore, nil
 	}
-	if path := *cmp.Or(stmt.localPath, &s.searchPath); len(path) <= maxComparedPath {
+	if path := *cmp.Or(stmt.LocalPath, &s.searchPath); len(path) <= maxComparedPath {
 		onlyIf = []setting.Assignment{{Name: "search_path", Value: path}}
 	}
 	return restore, onlyIf
@@ -265,13 +247,13 @@ func (s *session) prepareFirstStatement() error {
 }
 
 // hasOtherRole reports whether the session is known to have changed its role since a server analyzed stmt.
-func (s *session) hasOtherRole(stmt *statement) bool {
-	return stmt.analyzed && s.hasChangedSince(stmt, "session_authorization", "role")
+func (s *session) hasOtherRole(stmt *prepared.Statement) bool {
+	return stmt.Analyzed && s.hasChangedSince(stmt, "session_authorization", "role")
 }
 
 // prepareUnderEitherRole runs the Parse of stmt that queue appends. If the current role lacks a privilege,
 // it tries again under the role of the first Parse. Errors are ignored.
-func (s *session) prepareUnderEitherRole(stmt *statement, queue func()) error {
+func (s *session) prepareUnderEitherRole(stmt *prepared.Statement, queue func()) error {
 	c := &s.cycle
 	c.errorResponse = nil
 	err := s.queryIgnoringErrors(queue)
@@ -305,7 +287,7 @@ func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]s
 			return preQueries, nil
 		case st.form == formMalformed || st.typ != wire.Describe || st.stmt == nil || connStmts.Own != nil:
 			continue
-		case st.stmt.unnamed && connStmts.Unnamed == st.stmt.id && len(preQueries) == 0, !st.stmt.unnamed && s.isPreparedOnConn(st.stmt, st.name):
+		case st.stmt.Unnamed && connStmts.Unnamed == st.stmt.ID && len(preQueries) == 0, !st.stmt.Unnamed && s.isPreparedOnConn(st.stmt, st.name):
 			continue
 		}
 		err := s.queryBeforeBatch(func() error {

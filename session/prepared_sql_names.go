@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -30,7 +32,7 @@ func (s *session) prepareStatementsReferencedInSQL() error {
 	}
 	class := s.cycle.class // a copy, because internal queries replace s.cycle
 	clientNames := s.serverConn.Statements.Own
-	_, known := s.statements[class.Name]
+	known := s.statements.Named(class.Name) != nil
 	switch _, onConn := clientNames[class.Name]; {
 	case clientNames == nil:
 	case onConn || !known:
@@ -40,7 +42,7 @@ func (s *session) prepareStatementsReferencedInSQL() error {
 	case class.Prepared != route.PreparedDeallocate:
 		return nil
 	}
-	reserved := strings.HasPrefix(class.Name, statementPrefix)
+	reserved := strings.HasPrefix(class.Name, prepared.Prefix)
 	switch class.Prepared {
 	case route.PreparedEnds:
 		return nil
@@ -69,7 +71,7 @@ func (s *session) prepareStatementsReferencedInSQL() error {
 // name, if an earlier attempt failed. If the Parse fails again, EXECUTE reports that error, as it
 // would on a direct connection, instead of reporting a missing statement.
 func (s *session) prepareForSQLExecute(name string) error {
-	stmt := s.statements[name]
+	stmt := s.statements.Named(name)
 	if _, onConn := s.serverConn.Statements.Own[name]; onConn || stmt == nil {
 		return nil
 	}
@@ -99,10 +101,10 @@ func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
 			s.mergeClassOfExecuteTarget(c, st)
 		}
 	case route.PreparedAny:
-		for _, st := range s.statements {
+		for _, st := range s.statements.All() {
 			s.mergeClassOfExecuteTarget(c, st)
 		}
-		if len(s.statements) > manyStatements && s.task != nil { // one batch can need this thousands of times
+		if s.statements.Len() > manyStatements && s.task != nil { // one batch can need this thousands of times
 			s.task.Yield()
 		}
 	}
@@ -110,10 +112,10 @@ func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
 
 // mergeClassOfExecuteTarget adds the effects of the prepared statement st to c, the classification of an
 // SQL EXECUTE that runs st.
-func (s *session) mergeClassOfExecuteTarget(c *route.Class, st *statement) {
-	executed := unreadableClass // assumed if st cannot be classified or is itself an EXECUTE
-	if s.syntax == defaultSyntax {
-		if k := st.classifyWithCatalog(s.db.CatalogOrBuiltin()).class; k.Prepared != route.PreparedExecute {
+func (s *session) mergeClassOfExecuteTarget(c *route.Class, st *prepared.Statement) {
+	executed := sqltext.Unreadable // assumed if st cannot be classified or is itself an EXECUTE
+	if s.syntax == sqltext.DefaultSyntax {
+		if k := st.Classify(s.db.CatalogOrBuiltin()).Class; k.Prepared != route.PreparedExecute {
 			executed = k
 		}
 	}
@@ -150,7 +152,7 @@ func (s *session) queueCloseOfPlaceholder() {
 func (s *session) useClientStatementNames() error {
 	return s.queryBeforeBatch(func() error {
 		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.queueSync) })
-		for name, stmt := range s.statements {
+		for name, stmt := range s.statements.All() {
 			// in a transaction, one failed Parse makes the later ones fail
 			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.hasOtherRole(stmt)) {
 				err = s.prepareUnderEitherRole(stmt, func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
@@ -189,7 +191,7 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 	stmts := s.statementsIncludingPending()
 	s.setPinReasons(s.pins | route.PinPrepared)
 	s.recheckPins = true
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, scratchStatement.name)
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, prepared.Scratch.Name)
 	closing := step{typ: wire.Close, targetType: 'S'}
 	if s.serverConn.Statements.Own == nil {
 		closing.nameChange = namesExposed
@@ -199,8 +201,8 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 		s.queueCloseOfPlaceholder()
 	}
 	for _, id := range s.serverConn.Statements.Expose() {
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, statementName(id))
-		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, prepared.NameOf(id))
+		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &prepared.Statement{ID: id}})
 	}
 	for _, name := range s.namesInParseOrder(stmts) {
 		if _, onConn := s.serverConn.Statements.Own[name]; !onConn {
@@ -212,10 +214,10 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 
 // namesInParseOrder returns the names of stmts, with those of EXECUTE statements last. A server takes
 // the result type of an EXECUTE from its target, which must therefore exist.
-func (s *session) namesInParseOrder(stmts map[string]*statement) []string {
+func (s *session) namesInParseOrder(stmts map[string]*prepared.Statement) []string {
 	var names, executes []string
 	for name, stmt := range stmts {
-		if stmt.classifyWithCatalog(s.db.CatalogOrBuiltin()).class.Prepared == route.PreparedExecute {
+		if stmt.Classify(s.db.CatalogOrBuiltin()).Class.Prepared == route.PreparedExecute {
 			executes = append(executes, name)
 		} else {
 			names = append(names, name)
@@ -226,15 +228,8 @@ func (s *session) namesInParseOrder(stmts map[string]*statement) []string {
 
 // statementsIncludingPending returns the session's named statements as they will be after the pending
 // Parse and Close messages.
-func (s *session) statementsIncludingPending() map[string]*statement {
-	pending := s.cycle.steps[s.cycle.nextPending:]
-	if len(pending) == 0 {
-		return s.statements
-	}
-	all := maps.Clone(s.statements)
-	if all == nil {
-		all = make(map[string]*statement)
-	}
+func (s *session) statementsIncludingPending() map[string]*prepared.Statement {
+	pending, all := s.cycle.steps[s.cycle.nextPending:], maps.Collect(s.statements.All())
 	for i := range pending {
 		switch st := &pending[i]; {
 		case st.action == actionConsume || st.form == formMalformed || st.form == formDuplicateName || st.form == formLongParse || st.name == "":
@@ -248,7 +243,7 @@ func (s *session) statementsIncludingPending() map[string]*statement {
 }
 
 // queueParseWithClientName queues an internal Parse of stmt under the client's name.
-func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt *statement) {
+func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt *prepared.Statement) {
 	s.queueParseWithOriginalSettings(name, step{typ: wire.Parse, name: name, stmt: stmt})
 	conn.Statements.Own[name] = struct{}{}
 }
@@ -261,12 +256,12 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 	usesStatement := st.typ == wire.Bind || st.typ == wire.Describe && st.targetType == 'S'
 	st.nameChange = namesUnchanged // an earlier attempt to run the batch may have set the field
 	switch {
-	case st.typ == wire.Parse && st.stmt.unnamed:
-		st.setsUnnamed, st.unnamedID = true, st.stmt.id
+	case st.typ == wire.Parse && st.stmt.Unnamed:
+		st.setsUnnamed, st.unnamedID = true, st.stmt.ID
 	case st.typ == wire.Parse:
 		if st.form == formDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.stmt, st.form = s.db.statements.acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), formNormal
+			st.stmt, st.form = s.db.statements.Acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), formNormal
 		}
 		if _, exists := connStmts.Own[st.name]; !exists {
 			st.nameChange = nameAdded
@@ -280,7 +275,7 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 		delete(connStmts.Own, st.name) // do not wait for the response: a Parse of the same name may follow
 	case usesStatement && st.stmt == nil:
 		s.closeOtherSessionsStatement(conn, []byte(st.name))
-	case usesStatement && st.stmt.unnamed:
+	case usesStatement && st.stmt.Unnamed:
 		s.ensurePrepared(conn, st.stmt, "")
 	case usesStatement:
 		if _, ok := connStmts.Own[st.name]; !ok {
@@ -302,10 +297,6 @@ func (c *cycle) hasPendingParse(name string) bool {
 	})
 }
 
-// sentinelStatement is an empty statement, so preparing it cannot fail. If it disappears from a
-// connection, DEALLOCATE ALL has run there.
-var sentinelStatement = &statement{id: 1, name: statementName(1), body: []byte{0, 0, 0}}
-
 // batchMayDeallocate reports whether the batch runs code that may deallocate prepared statements in
 // a way that the classifier cannot see.
 func (s *session) batchMayDeallocate() bool {
@@ -316,8 +307,8 @@ func (s *session) batchMayDeallocate() bool {
 // the batch, the batch has run DEALLOCATE ALL. It does nothing if there are no prepared statements
 // to lose.
 func (s *session) prepareMarkerToDetectDeallocateAll(conn *backend.Conn) {
-	if _, hasShared := conn.Statements.Oldest(0); conn.Statements.Own == nil && (hasShared || len(s.statements) > 0) {
-		s.ensurePrepared(conn, sentinelStatement, "")
+	if _, hasShared := conn.Statements.Oldest(0); conn.Statements.Own == nil && (hasShared || s.statements.Len() > 0) {
+		s.ensurePrepared(conn, prepared.Marker, "")
 		s.sentinelPending = true
 	}
 }
@@ -334,7 +325,7 @@ func (s *session) checksMarkerInTxn() bool {
 // statements of both the connection and the session. run is the wrapper for the internal query.
 func (s *session) detectDeallocateAll(run func(func() error) error) error {
 	s.sentinelPending = false
-	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(sentinelStatement.id) || s.unnamedTooLong {
+	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(prepared.Marker.ID) || s.statements.UnnamedTooLong {
 		return nil
 	}
 	var remaining string
@@ -344,7 +335,7 @@ func (s *session) detectDeallocateAll(run func(func() error) error) error {
 	})
 	if err == nil && s.serverConn != nil && remaining == "0" {
 		s.serverConn.Statements.Clear()
-		s.forgetNamedStatements()
+		s.statements.ForgetNamed()
 	}
 	return err
 }
@@ -369,13 +360,13 @@ func (s *session) useSharedStatementNames() error {
 		delete(clientNames, string(b))
 	}
 	for name := range clientNames { // the remaining names were deallocated by SQL
-		s.forgetStatement(name)
+		s.statements.Forget(name)
 	}
 	return nil
 }
 
 // countSentinelQuery returns 0 if the sentinel statement has been deallocated.
-var countSentinelQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_statements WHERE name OPERATOR(pg_catalog.=) '" + sentinelStatement.name + "'"
+var countSentinelQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_statements WHERE name OPERATOR(pg_catalog.=) '" + prepared.Marker.Name + "'"
 
 // statementNamesQuery returns the names of all prepared statements, in hexadecimal.
 const statementNamesQuery = "SELECT pg_catalog.string_agg(pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.pg_client_encoding()), 'hex'), ' ')" +

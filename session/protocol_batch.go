@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -31,14 +32,14 @@ const (
 // batch describes one request of a client: a Query, a FunctionCall, or extended-protocol messages
 // up to a Sync or Flush.
 type batch struct {
-	size           int         // length in bytes, at the front of the client's buffer
-	class          route.Class // combined routing classification of all statements in the batch
-	numStatements  int         // number of statements whose classifications were merged into the class field
-	soleStmt       *statement  // set if all messages refer to this one prepared statement
-	lastStmt       *statement  // the statement of the last message that has one
-	statementBytes int         // total size of the statements that the proxy may have to prepare for the batch
-	needsServer    bool        // the proxy cannot respond without a server
-	complete       bool        // ends with a Query, FunctionCall or Sync
+	size           int                 // length in bytes, at the front of the client's buffer
+	class          route.Class         // combined routing classification of all statements in the batch
+	numStatements  int                 // number of statements whose classifications were merged into the class field
+	soleStmt       *prepared.Statement // set if all messages refer to this one prepared statement
+	lastStmt       *prepared.Statement // the statement of the last message that has one
+	statementBytes int                 // total size of the statements that the proxy may have to prepare for the batch
+	needsServer    bool                // the proxy cannot respond without a server
+	complete       bool                // ends with a Query, FunctionCall or Sync
 	// mixesProtocols is set if a Query or FunctionCall follows extended-protocol messages without a
 	// Sync. After an error in those messages, the server still waits for a Sync.
 	mixesProtocols bool
@@ -203,12 +204,12 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
 			b.countLastStatementIfRead()
-			b.addHint(variable.ParseHint(s.syntax.masked(text)))
+			b.addHint(variable.ParseHint(s.syntax.Masked(text)))
 		} else {
 			b.mergeClass(malformedClass)
 		}
 		// A malformed Query does not drop the unnamed statement.
-		if (s.unnamed != nil || s.unnamedTooLong || b.mixesProtocols) && st.form != formBlocked && !s.isWellFormedQuery(wire.Body(msg)) {
+		if (s.statements.Unnamed != nil || s.statements.UnnamedTooLong || b.mixesProtocols) && st.form != formBlocked && !s.isWellFormedQuery(wire.Body(msg)) {
 			st.form = formMaybeUnreadable
 		}
 		b.needsServer, b.complete = true, true
@@ -257,10 +258,10 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 	mark := ""
 	text, _, ok := wire.CString(body)
 	if ok && s.rewriteExplainOption(text) {
-		mark = explainMark
+		mark = prepared.ExplainMark
 	}
 	if len(name) == 0 {
-		st.stmt = s.reuseOrCreateUnnamedStatement(mark, body)
+		st.stmt = s.statements.ParseUnnamed(mark, body, s.db.ChangeCount(), s.txn.IsOpen() || len(s.cycle.steps) > 0)
 	} else {
 		st.name = string(name)
 		if existing := s.lookupStatement(name); existing != nil {
@@ -272,16 +273,19 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		s.cycle.parsedAt = backend.Tick()
 	}
 	if st.form != formDuplicateName {
-		st.stmt.recordParseSyntax(s.syntax)
+		st.stmt.RecordSyntax(s.syntax)
 	}
 	syntaxMayChange := namesSetting(&b.class, standardStringsSetting) || namesSetting(&s.cycle.class, standardStringsSetting)
 	s.addStatementToBatch(b, st.stmt)
 	if syntaxMayChange && bytes.IndexByte(text, '\\') >= 0 { // the server has not reported yet how it reads a backslash
-		other := s.readingOf(st.stmt.ascii)
-		other.standardStrings = !other.standardStrings
-		b.mergeClass(st.stmt.classifyForReading(s.db.CatalogOrBuiltin(), other).class)
+		other := s.readingOf(st.stmt.ASCII)
+		other.StandardStrings = !other.StandardStrings
+		b.mergeClass(st.stmt.ClassifyAs(s.db.CatalogOrBuiltin(), other).Class)
 	}
-	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txn.IsLost() || s.txn.Status() == wire.Failed || !s.hasServerAcceptedParse(st.stmt) || !s.mustWaitForLeaderConn()
+	// If no connection is free, the proxy responds to a Parse that a server has accepted before, and sends it at the first Bind.
+	// pgbench needs this: it blocks on a Parse while its other clients' open transactions hold all server connections.
+	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txn.IsLost() || s.txn.Status() == wire.Failed ||
+		!st.stmt.IsAccepted(s.connSpec.fingerprint, s.db.Generation()) || !s.mustWaitForLeaderConn()
 	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), false
 	return nil
 }
@@ -292,7 +296,7 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 	if !ok || !ok2 {
 		return s.addMalformedMessage(b, st)
 	}
-	st.name = s.loopState.stmtNames.intern(name)
+	st.name = s.loopState.stmtNames.Intern(name)
 	st.stmt = s.lookupStatement(name)
 	if st.stmt != nil {
 		s.addStatementToBatch(b, st.stmt)
@@ -367,7 +371,7 @@ func (s *session) addMalformedMessage(b *batch, st step) error {
 
 // lookupStatement returns the statement that name refers to at this point in the client's message
 // stream, or nil. It takes into account Parse and Close messages whose responses are pending.
-func (s *session) lookupStatement(name []byte) *statement {
+func (s *session) lookupStatement(name []byte) *prepared.Statement {
 	c, namesSettled := &s.cycle, true
 	for i := len(c.steps) - 1; i >= c.nextPending && !c.namesSettled; i-- {
 		st := &c.steps[i]
@@ -386,10 +390,7 @@ func (s *session) lookupStatement(name []byte) *statement {
 		}
 	}
 	c.namesSettled = namesSettled
-	if len(name) == 0 {
-		return s.unnamed
-	}
-	return s.statements[string(name)]
+	return s.statements.Find(name)
 }
 
 // mergeClass merges the classification of one more statement into the batch's classification. A
@@ -418,9 +419,9 @@ func (b *batch) mergeClass(c route.Class) {
 
 // addStatementToBatch merges a prepared statement's classification and routing hint into the batch. Most
 // batches have several messages for a single statement, which is then classified only once.
-func (s *session) addStatementToBatch(b *batch, st *statement) {
+func (s *session) addStatementToBatch(b *batch, st *prepared.Statement) {
 	if b.lastStmt != st {
-		b.lastStmt, b.statementBytes = st, b.statementBytes+len(st.body)
+		b.lastStmt, b.statementBytes = st, b.statementBytes+len(st.Body)
 	}
 	if b.soleStmt == st {
 		b.numStatements++

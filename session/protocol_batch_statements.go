@@ -3,6 +3,7 @@ package session
 import (
 	"iter"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -21,15 +22,15 @@ func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 			switch st := &s.cycle.steps[i]; {
 			case st.typ == wire.Query:
 				text, _, _ := wire.CString(s.stepBody(st))
-				text, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
+				text, ok := s.readingOf(sqltext.IsASCII(text)).MaskForCatalog(text)
 				if !ok { // one may end the transaction, and another read
 					if yield(route.Class{}) {
 						yield(route.Class{})
 					}
 					return
 				}
-				for part := range route.Statements(text, s.syntax.standardStrings) {
-					if !yield(route.Classify(part, s.syntax.standardStrings, s.db.CatalogOrBuiltin())) {
+				for part := range route.Statements(text, s.syntax.StandardStrings) {
+					if !yield(route.Classify(part, s.syntax.StandardStrings, s.db.CatalogOrBuiltin())) {
 						return
 					}
 				}

@@ -3,6 +3,8 @@ package session
 import (
 	"bytes"
 
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -12,12 +14,6 @@ import (
 // Package route classifies a text from the catalog alone. This file adds what depends on the session: its
 // encoding, its prepared statements, and what its catalog may lack.
 
-// unreadableClass is the class of SQL text that the proxy cannot scan. Such a statement may have
-// any effect and create any session state.
-var unreadableClass = route.Class{
-	Reason: route.ReasonUnreadable, Pin: route.PinUnread, CopyIn: true, Prepared: route.PreparedAny, Currval: true, Nextval: true,
-}
-
 // classifySQL returns the class of SQL text, or unreadableClass if the text cannot be scanned.
 func (s *session) classifySQL(text []byte) route.Class {
 	c, _ := s.classifyAndFingerprintSQL(text)
@@ -26,12 +22,12 @@ func (s *session) classifySQL(text []byte) route.Class {
 
 // classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
 func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
-	masked, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
+	masked, ok := s.readingOf(sqltext.IsASCII(text)).MaskForCatalog(text)
 	if !ok {
-		return unreadableClass, route.Unparsable
+		return sqltext.Unreadable, route.Unparsable
 	}
 	names := s.db.CatalogOrBuiltin()
-	c, fingerprint := identify(masked, s.syntax.standardStrings, names)
+	c, fingerprint := sqltext.Identify(masked, s.syntax.StandardStrings, names)
 	s.adjustClassForSessionState(&c, text, names)
 	return c, fingerprint
 }
@@ -62,96 +58,48 @@ func (s *session) sendsNamesAsInCatalog() bool {
 	return client == "UTF8" || server == "SQL_ASCII" || client == "SQL_ASCII" && server == "UTF8"
 }
 
-// textReading is what the classification of a text depends on, besides the catalog.
-type textReading struct {
-	sqlSyntax
-	masksNames bool // names that are not ASCII cannot be compared with the catalog's
-}
-
-var defaultReading = textReading{sqlSyntax: defaultSyntax}
-
 // readingOf returns how the session reads a text. The encoding does not matter if the text is ASCII.
-func (s *session) readingOf(ascii bool) textReading {
+func (s *session) readingOf(ascii bool) sqltext.Reading {
 	if ascii {
-		return textReading{sqlSyntax: sqlSyntax{standardStrings: s.syntax.standardStrings}}
+		return sqltext.Reading{Syntax: sqltext.Syntax{StandardStrings: s.syntax.StandardStrings}}
 	}
-	return textReading{s.syntax, s.syntax.encoding == route.EncodingASCIISafe && !s.sendsNamesAsInCatalog()}
+	return sqltext.Reading{Syntax: s.syntax, MasksNames: s.syntax.Encoding == route.EncodingASCIISafe && !s.sendsNamesAsInCatalog()}
 }
 
-// maskForCatalog is like mask, but also masks the names that could be taken for others.
-func (r textReading) maskForCatalog(text []byte) ([]byte, bool) {
-	if r.masksNames {
-		return route.MaskNonASCII(text)
-	}
-	return r.mask(text)
+// readStatement returns the class of a prepared statement apart from the session's state.
+func (s *session) readStatement(st *prepared.Statement, names *route.Catalog) *prepared.Class {
+	reading := s.readingOf(st.ASCII)
+	reading.StandardStrings = s.parsedWithStandardStrings(st)
+	return st.ClassifyAs(names, reading)
 }
 
-// cachedOtherClass is like cachedClass, for a session that does not read the text as the default syntax does.
-type cachedOtherClass struct {
-	catalogID uint64
-	reading   textReading
-	scanned   bool // the text could be split into tokens
-	class     route.Class
-	hint      *variable.Hint
-}
-
-// classifyForReading is like classifyWithCatalog. One Bind can need the class under both kinds of strings.
-func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *cachedOtherClass {
-	cache := &st.otherClass[0]
-	if reading.standardStrings {
-		cache = &st.otherClass[1]
-	}
-	if k := cache.Load(); k != nil && k.catalogID == c.ID() && k.reading == reading {
-		return k
-	}
-	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.SQL()))}
-	if text, ok := reading.maskForCatalog(st.SQL()); ok {
-		k.scanned = true
-		k.class, _ = identify(text, reading.standardStrings, c)
-	}
-	c.ApplyParameterTypes(&k.class, st.parameterTypes())
-	cache.Store(k)
-	return k
-}
-
-// readStatement returns the class of a prepared statement apart from the session's state, and its routing
-// hint. scanned is false if the text could not be split into tokens.
-func (s *session) readStatement(st *statement, names *route.Catalog) (class *route.Class, hint *variable.Hint, scanned bool) {
-	reading := s.readingOf(st.ascii)
-	if reading.standardStrings = s.parsedWithStandardStrings(st); reading != defaultReading {
-		k := st.classifyForReading(names, reading)
-		return &k.class, k.hint, k.scanned
-	}
-	return &st.classifyWithCatalog(names).class, st.hint, true
-}
-
-func (s *session) classifyStatement(st *statement) route.Class {
+func (s *session) classifyStatement(st *prepared.Statement) route.Class {
 	c, _ := s.classifyStatementWithHint(st)
 	return c
 }
 
-func (s *session) classifyStatementWithHint(st *statement) (route.Class, *variable.Hint) {
+func (s *session) classifyStatementWithHint(st *prepared.Statement) (route.Class, *variable.Hint) {
 	names := s.db.CatalogOrBuiltin()
-	class, hint, scanned := s.readStatement(st, names)
-	c := *class
+	read := s.readStatement(st, names)
+	c := read.Class
 	if s.mayHaveBeenReadDifferently(st) { // in the middle of a batch, a server prepares it under the current syntax
-		if now := st.classifyForReading(names, s.readingOf(st.ascii)).class; now != c {
+		if now := st.ClassifyAs(names, s.readingOf(st.ASCII)).Class; now != c {
 			c = route.Join(c, now)
 		}
 		c.Footprint = route.Footprint{}
 	}
-	if scanned {
+	if read.Scanned {
 		s.adjustClassForSessionState(&c, st.SQL(), names)
 	}
-	return c, hint
+	return c, read.Hint
 }
 
 // parsedWithStandardStrings returns the value of standard_conforming_strings under which servers prepare st.
-func (s *session) parsedWithStandardStrings(st *statement) bool {
-	if st.settings == nil || st.settings == s.currentParseSettings() {
-		return s.syntax.standardStrings
+func (s *session) parsedWithStandardStrings(st *prepared.Statement) bool {
+	if st.Settings == nil || st.Settings == s.currentParseSettings() {
+		return s.syntax.StandardStrings
 	}
-	value, changed := st.settings.Values[standardStringsSetting]
+	value, changed := st.Settings.Values[standardStringsSetting]
 	if !changed {
 		value = s.settings.Begun[standardStringsSetting]
 	}
@@ -162,9 +110,9 @@ const standardStringsSetting = "standard_conforming_strings"
 
 // mayHaveBeenReadDifferently reports whether the session's syntax has changed since it prepared st, in
 // a way that can move the end of a string. The statement may then read other tables than its class says.
-func (s *session) mayHaveBeenReadDifferently(st *statement) bool {
-	changed := (st.unusualFingerprint.Load() == nil) != (s.syntax == defaultSyntax) ||
-		st.settings != s.settings.AtParse && s.parsedWithStandardStrings(st) != s.syntax.standardStrings
+func (s *session) mayHaveBeenReadDifferently(st *prepared.Statement) bool {
+	changed := st.HasDefaultSyntax() != (s.syntax == sqltext.DefaultSyntax) ||
+		st.Settings != s.settings.AtParse && s.parsedWithStandardStrings(st) != s.syntax.StandardStrings
 	return changed && bytes.IndexByte(st.SQL(), '\\') >= 0
 }
 
@@ -202,7 +150,7 @@ func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, n
 			s.cycle.unresolved = make(map[string]unclassifiedStatementInfo)
 		}
 		if _, ok := s.cycle.unresolved[string(text)]; !ok { // the lookup does not copy the text
-			s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{reading: s.readingOf(isASCII(text)), changesSchema: c.Schema, changesDefaults: c.Defaults}
+			s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{reading: s.readingOf(sqltext.IsASCII(text)), changesSchema: c.Schema, changesDefaults: c.Defaults}
 		}
 	}
 	c.Sets = route.Union(c.Sets, route.AnySetting)

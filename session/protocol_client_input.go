@@ -4,6 +4,8 @@ import (
 	"strconv"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -152,7 +154,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	data = data[:min(size, len(data))]
 	s.cycle.forwardedBytes += size
 	st := step{typ: typ}
-	class := unreadableClass
+	class := sqltext.Unreadable
 	rest := data
 	switch typ {
 	case wire.Query, wire.FunctionCall:
@@ -170,14 +172,14 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		// With the client's names on the connection, the server itself finds a name in use. After a
 		// DEALLOCATE in this batch, the name may be free.
 		if len(name) > 0 && s.lookupStatement(name) != nil && s.serverConn.Statements.Own == nil && s.cycle.class.Reset < route.ResetDeallocate {
-			st.form, st.name, st.stmt, class = formDuplicateName, string(name), scratchStatement, malformedClass
+			st.form, st.name, st.stmt, class = formDuplicateName, string(name), prepared.Scratch, malformedClass
 			s.queueParseUnderScratchName([]byte{0, 0, 0}) // so that the server finds the name in use
 			rest = after
-			s.serverOut = wire.AppendParseHead(s.serverOut, scratchStatement.name, size-(len(data)-len(after)))
+			s.serverOut = wire.AppendParseHead(s.serverOut, prepared.Scratch.Name, size-(len(data)-len(after)))
 			break
 		}
 		st.setsUnnamed, st.unnamedID = len(name) == 0, backend.Unknown
-		st.form, st.name, st.stmt = formLongParse, string(name), newUnnamedStatement("", nil)
+		st.form, st.name, st.stmt = formLongParse, string(name), prepared.NewUnnamed("", nil)
 	case wire.Bind:
 		portal, after, ok := wire.CString(data[wire.HeaderLen:])
 		name, after, ok2 := wire.CString(after)
@@ -192,12 +194,12 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		s.recordPortalPurpose(portal, st.stmt, class.Kind)
 		fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
 		if st.form == formBlocked {
-			s.serverOut = wire.AppendBindHead(s.serverOut, portal, missingStatementName, size-fixed)
+			s.serverOut = wire.AppendBindHead(s.serverOut, portal, prepared.MissingName, size-fixed)
 			rest = after
 		} else if st.stmt != nil && s.serverConn.Statements.Own == nil {
 			st.name = string(name)
 			s.ensurePrepared(s.serverConn, st.stmt, st.name)
-			s.serverOut = wire.AppendBindHead(s.serverOut, portal, st.stmt.name, size-fixed)
+			s.serverOut = wire.AppendBindHead(s.serverOut, portal, st.stmt.Name, size-fixed)
 			rest = after
 		} else if st.stmt != nil {
 			st.name = string(name)

@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -247,12 +248,12 @@ func (s *session) canForwardUnchanged(conn *backend.Conn) bool {
 		case wire.Query:
 			st.setsUnnamed, unnamedID = true, 0 // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 		case wire.Parse:
-			if !st.stmt.unnamed {
+			if !st.stmt.Unnamed {
 				return false
 			}
-			st.setsUnnamed, st.unnamedID, unnamedID = true, st.stmt.id, st.stmt.id
+			st.setsUnnamed, st.unnamedID, unnamedID = true, st.stmt.ID, st.stmt.ID
 		case wire.Bind:
-			if st.stmt == nil || st.stmt.id != unnamedID {
+			if st.stmt == nil || st.stmt.ID != unnamedID {
 				return false
 			}
 		case wire.Describe, wire.Close:
@@ -327,14 +328,14 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 	case st.form == formBlocked:
 		s.queueFailureForBlockedStatement(&st, msg)
 	case connStmts.Own != nil:
-		if s.queueMessageWithClientStatementName(conn, &st, msg); st.typ == wire.Parse && !st.stmt.unnamed {
+		if s.queueMessageWithClientStatementName(conn, &st, msg); st.typ == wire.Parse && !st.stmt.Unnamed {
 			s.cycle.steps = append(s.cycle.steps, st)
 			s.queueDescribe(st.name, st)
 			return
 		}
-	case st.typ == wire.Parse && st.stmt.unnamed:
+	case st.typ == wire.Parse && st.stmt.Unnamed:
 		s.serverOut = append(s.serverOut, msg...)
-		st.setsUnnamed, st.unnamedID = true, st.stmt.id
+		st.setsUnnamed, st.unnamedID = true, st.stmt.ID
 	case st.typ == wire.Parse && st.form == formDuplicateName:
 		_, body, _ := wire.CString(wire.Body(msg)) // the server analyzes the text before it checks the name (exec_parse_message)
 		if s.txn.ServerStatus() == wire.Failed {
@@ -342,26 +343,26 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 			break
 		}
 		s.ensurePrepared(conn, st.stmt, st.name)
-		s.serverOut = wire.AppendParse(s.serverOut, st.stmt.name, body)
+		s.serverOut = wire.AppendParse(s.serverOut, st.stmt.Name, body)
 	case st.typ == wire.Parse:
 		s.queueParse(conn, st)
 		return
 	case st.typ == wire.Bind && st.stmt != nil:
 		s.ensurePrepared(conn, st.stmt, st.name)
-		if st.stmt.unnamed {
+		if st.stmt.Unnamed {
 			s.serverOut = append(s.serverOut, msg...)
 			break
 		}
 		portal, rest, _ := wire.CString(wire.Body(msg))
 		_, rest, _ = wire.CString(rest)
-		s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, st.stmt.name, len(rest)), rest...)
-	case st.typ == wire.Describe && st.stmt != nil && s.txn.ServerStatus() == wire.Failed && !s.isPreparedOnConn(st.stmt, st.name) && st.stmt.paramDescription.Load() != nil:
+		s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, st.stmt.Name, len(rest)), rest...)
+	case st.typ == wire.Describe && st.stmt != nil && s.txn.ServerStatus() == wire.Failed && !s.isPreparedOnConn(st.stmt, st.name) && st.stmt.ParamDescription() != nil:
 		// In a failed transaction the server describes a statement that returns no rows
 		// (exec_describe_statement_message), but cannot prepare it. So the proxy responds.
 		st.action = actionRespond
 	case st.typ == wire.Describe && st.stmt != nil:
 		s.ensurePrepared(conn, st.stmt, st.name)
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, st.stmt.name)
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, st.stmt.Name)
 	// A statement that the proxy has not stored exists on the pinned connection under the client's name.
 	case st.typ == wire.Close && st.targetType == 'S' && (st.stmt != nil || st.name == "" || (s.pins|s.cycle.class.Pin)&route.PinUnread == 0):
 		st.action = actionRespond
@@ -376,9 +377,6 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 	s.cycle.steps = append(s.cycle.steps, st)
 }
 
-// scratchStatement provides the name for statements that are parsed but never executed.
-var scratchStatement = &statement{name: statementPrefix + "taken"}
-
 // queueDuplicateParse handles a Parse, in a failed transaction, of a name that is already in use.
 // It makes the server produce the right error. The connection may lack the existing statement,
 // which cannot be prepared now, so the new text is parsed twice under a throwaway name. If the text
@@ -386,16 +384,16 @@ var scratchStatement = &statement{name: statementPrefix + "taken"}
 // first one fails.
 func (s *session) queueDuplicateParse(st *step, body []byte) {
 	s.queueParseUnderScratchName(body)
-	s.serverOut = wire.AppendParse(s.serverOut, scratchStatement.name, body)
-	st.stmt = scratchStatement
+	s.serverOut = wire.AppendParse(s.serverOut, prepared.Scratch.Name, body)
+	st.stmt = prepared.Scratch
 }
 
 // queueParseUnderScratchName queues a Parse with the given body under a throwaway statement name. The
 // statement is never executed.
 func (s *session) queueParseUnderScratchName(body []byte) {
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, scratchStatement.name)
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, prepared.Scratch.Name)
 	s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S'})
-	s.serverOut = wire.AppendParse(s.serverOut, scratchStatement.name, body)
+	s.serverOut = wire.AppendParse(s.serverOut, prepared.Scratch.Name, body)
 	s.cycle.trackInternalMessage(step{typ: wire.Parse})
 }
 
@@ -404,15 +402,15 @@ func (s *session) queueParseUnderScratchName(body []byte) {
 // statement if that was too long to store.
 func (s *session) closeOtherSessionsStatement(conn *backend.Conn, name []byte) {
 	switch {
-	case len(name) == 0 && !s.unnamedTooLong && !s.cycle.hasPendingLongParse() && s.expectedUnnamedStatementID() != 0:
+	case len(name) == 0 && !s.statements.UnnamedTooLong && !s.cycle.hasPendingLongParse() && s.expectedUnnamedStatementID() != 0:
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, "")
 		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', setsUnnamed: true})
-	case conn.Statements.Own == nil && bytes.HasPrefix(name, []byte(statementPrefix)):
-		if id, err := strconv.ParseUint(string(name[len(statementPrefix):]), 10, 64); err == nil {
+	case conn.Statements.Own == nil && bytes.HasPrefix(name, []byte(prepared.Prefix)):
+		if id, err := strconv.ParseUint(string(name[len(prepared.Prefix):]), 10, 64); err == nil {
 			closing := step{typ: wire.Close, targetType: 'S'}
 			if conn.Statements.Has(id) {
 				conn.Statements.Remove(id)
-				closing.stmt = &statement{id: id}
+				closing.stmt = &prepared.Statement{ID: id}
 			}
 			s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, string(name))
 			s.cycle.trackInternalMessage(closing)
@@ -433,17 +431,17 @@ func (c *cycle) hasPendingLongParse() bool {
 
 // ensurePrepared queues a Parse of stmt unless conn already has a usable copy. name is the client's
 // name for the statement.
-func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name string) {
+func (s *session) ensurePrepared(conn *backend.Conn, stmt *prepared.Statement, name string) {
 	switch {
-	case stmt.unnamed && s.expectedUnnamedStatementID() != stmt.id:
-		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.ParseBody(conn.DatabaseOID))
-		s.cycle.trackInternalMessage(step{typ: wire.Parse, stmt: stmt, setsUnnamed: true, unnamedID: stmt.id})
+	case stmt.Unnamed && s.expectedUnnamedStatementID() != stmt.ID:
+		s.serverOut = wire.AppendParse(s.serverOut, stmt.Name, stmt.ParseBody(conn.DatabaseOID))
+		s.cycle.trackInternalMessage(step{typ: wire.Parse, stmt: stmt, setsUnnamed: true, unnamedID: stmt.ID})
 		s.queueResultTypeCheck("", stmt)
-	case !stmt.unnamed && !s.isPreparedOnConn(stmt, name):
+	case !stmt.Unnamed && !s.isPreparedOnConn(stmt, name):
 		s.queueParse(conn, step{typ: wire.Parse, action: actionConsume, stmt: stmt})
 	}
 	if s.mayAnalyzeWithOtherSettings(stmt) {
-		conn.Statements.Reserve(stmt.id, s.id)
+		conn.Statements.Reserve(stmt.ID, s.id)
 	}
 }
 
@@ -455,11 +453,9 @@ func (s *session) evictOldestStatement(conn *backend.Conn) {
 		return
 	}
 	conn.Statements.Remove(id)
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, statementName(id))
-	s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, prepared.NameOf(id))
+	s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &prepared.Statement{ID: id}})
 }
-
-func statementName(id uint64) string { return statementPrefix + strconv.Itoa(int(id)) }
 
 // revertSkippedMessage is called for a message that the server did not execute. It reverts that message's
 // changes to the proxy's record of the connection's prepared statements.
@@ -469,10 +465,10 @@ func (s *session) revertSkippedMessage(st *step) {
 	}
 	connStmts := &s.serverConn.Statements
 	switch {
-	case st.purpose == purposeCheckResultType && st.stmt.unnamed:
+	case st.purpose == purposeCheckResultType && st.stmt.Unnamed:
 		connStmts.Unnamed = backend.Unknown
 	case st.purpose == purposeCheckResultType:
-		if connStmts.Expire(st.stmt.id); connStmts.Own != nil {
+		if connStmts.Expire(st.stmt.ID); connStmts.Own != nil {
 			connStmts.Unchecked[st.name] = struct{}{}
 		}
 	case st.nameChange == namesExposed:
@@ -481,15 +477,15 @@ func (s *session) revertSkippedMessage(st *step) {
 		delete(connStmts.Own, st.name)
 	case st.nameChange == nameRemoved:
 		connStmts.Own[st.name] = struct{}{}
-	case st.stmt == nil || st.form == formMalformed || st.stmt.unnamed:
+	case st.stmt == nil || st.form == formMalformed || st.stmt.Unnamed:
 	case st.typ == wire.Parse && st.action != actionRespond && st.form != formDuplicateName:
-		connStmts.Remove(st.stmt.id)
+		connStmts.Remove(st.stmt.ID)
 		if st.action == actionConsume {
 			delete(connStmts.Own, st.name)
 		}
 	case st.typ == wire.Close && st.action == actionConsume:
-		connStmts.Add(st.stmt.id)
-		connStmts.Expire(st.stmt.id) // it is no longer known when the statement was prepared, so it must be prepared again before use
+		connStmts.Add(st.stmt.ID)
+		connStmts.Expire(st.stmt.ID) // it is no longer known when the statement was prepared, so it must be prepared again before use
 	}
 }
 
@@ -510,11 +506,11 @@ func (s *session) finishSteps() {
 		st := &s.cycle.steps[i]
 		s.traffic.countParseOrBind(st)
 		switch {
-		case st.typ != wire.Parse || st.form == formMalformed || st.action == actionConsume || st.stmt.unnamed || st.form == formDuplicateName:
+		case st.typ != wire.Parse || st.form == formMalformed || st.action == actionConsume || st.stmt.Unnamed || st.form == formDuplicateName:
 		case !st.applied:
-			s.db.statements.release(st.stmt)
+			s.db.statements.Release(st.stmt)
 		case st.responseDiscarded:
-			s.forgetStatement(st.name)
+			s.statements.Forget(st.name)
 		}
 	}
 	s.updateExcessBytes(0)

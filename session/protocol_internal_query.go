@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -180,7 +181,7 @@ func (s *session) queueSimpleQuery(sql string) {
 }
 
 // internalQueryName is the statement name and portal name that internal queries use.
-const internalQueryName = statementPrefix + "asking"
+const internalQueryName = prepared.Prefix + "asking"
 
 // queueExtendedQuery queues an internal query that uses the extended protocol.
 func (s *session) queueExtendedQuery(sql string) {

@@ -1,8 +1,6 @@
 package session
 
 import (
-	"slices"
-
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
@@ -32,19 +30,4 @@ func (s *session) scanLongQueryChunk(piece []byte) {
 		s.mergeClassIntoRunningBatch(c.longQuery.Class(), 1)
 		c.longQuery = nil
 	}
-}
-
-// identify is like route.Identify. But the text of a prepared statement can be longer than
-// maxQueryLen, and analyzing it would stall the event loop, so it is then only scanned.
-func identify(text []byte, standardStrings bool, c *route.Catalog) (route.Class, route.Fingerprint) {
-	if len(text) <= maxQueryLen {
-		return route.Identify(text, standardStrings, c)
-	}
-	scan := route.NewLongText(c)
-	for piece := range slices.Chunk(text, maxHeldBytes) {
-		scan.Add(piece)
-	}
-	class := unreadableClass
-	class.Pin, class.Lasting = route.PinNone, true
-	return route.Join(class, scan.Class()), route.Unparsable
 }

@@ -181,7 +181,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		case c.signal != nil && c.signal.isMissingProcessWarning(msg):
 			forward = false
 		case forward && prepares: // stop sharing the statement, so that other sessions that parse it get the notice too
-			s.db.statements.unregister(st.stmt)
+			s.db.statements.Unregister(st.stmt)
 		case !forward: // hide notices from the proxy's own settings queries, and from what it repeats
 			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares && !c.repeatsStatement
 		}
@@ -236,9 +236,11 @@ func (s *session) completePendingMessage() {
 	case st.action == actionConsume || st.form == formMalformed || st.form == formDuplicateName:
 	case st.typ == wire.Parse:
 		s.completeParse(st)
-		s.recordServerAcceptedParse(st.stmt)
+		if s.pins == route.PinNone { // otherwise the statement may use what only this session has
+			st.stmt.RecordAccepted(s.parseContext, s.connSpec.fingerprint, s.db.Generation())
+		}
 	case st.typ == wire.Close && st.targetType == 'S': // the server received this Close because the connection uses the client's statement names
-		s.forgetStatement(st.name)
+		s.statements.Forget(st.name)
 	}
 	s.respondToProxyHandledMessages()
 }
@@ -251,12 +253,12 @@ func (s *session) completeParse(st *step) {
 	}
 	st.applied = true
 	if st.form == formLongParse {
-		s.forgetStatement(st.name)
-		s.unnamedTooLong = s.unnamedTooLong || st.name == ""
+		s.statements.Forget(st.name)
+		s.statements.UnnamedTooLong = s.statements.UnnamedTooLong || st.name == ""
 		return
 	}
-	if s.rememberStatement(st.name, st.stmt); st.name != "" {
-		s.recordParseTime(st.name, s.cycle.parsedAt)
+	if s.statements.Remember(st.name, st.stmt); st.name != "" {
+		s.statements.SetParsedAt(st.name, s.cycle.parsedAt)
 	}
 }
 
@@ -268,13 +270,13 @@ func (s *session) respondToProxyHandledMessages() {
 		typ := byte(wire.ParseComplete)
 		switch {
 		case st.typ == wire.Describe:
-			params := *st.stmt.paramDescription.Load()
+			params := *st.stmt.ParamDescription()
 			s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, params...) })
 			typ = wire.NoData
 		case st.typ == wire.Close:
 			typ = wire.CloseComplete
 			if !st.applied {
-				s.forgetStatement(st.name)
+				s.statements.Forget(st.name)
 			}
 			st.applied = true
 		default:
@@ -317,7 +319,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 		return nil
 	}
 	if st.typ == wire.Query && !(st.rejectedAsMalformed && st.form == formMaybeUnreadable) {
-		s.unnamed, s.unnamedTooLong = nil, false // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
+		s.statements.Unnamed, s.statements.UnnamedTooLong = nil, false // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}
 	c.readyStatus = wire.Body(msg)[0]
 	if c.inReadOnlyBlock {
@@ -415,8 +417,8 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	c.recordFailedStep(msg)
 	stmt := st.stmt
-	if st.typ == wire.Parse && st.action != actionConsume && st.form != formMalformed && stmt.unnamed && !(st.rejectedAsMalformed && !s.isWellFormedParse(stmt.body)) {
-		s.unnamed, s.unnamedTooLong = nil, false
+	if st.typ == wire.Parse && st.action != actionConsume && st.form != formMalformed && stmt.Unnamed && !(st.rejectedAsMalformed && !s.isWellFormedParse(stmt.Body)) {
+		s.statements.Unnamed, s.statements.UnnamedTooLong = nil, false
 	}
 	if !simple {
 		s.skipToSync()
@@ -437,7 +439,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	if st.errorOverride != nil && (stmt != nil || string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName) {
 		if stmt != nil {
-			s.db.statements.unregister(stmt)
+			s.db.statements.Unregister(stmt)
 		}
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, st.errorOverride...) })
 		return nil
@@ -446,14 +448,14 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
 		return nil
 	}
-	if stmt != nil && stmt.shared.Load() && isStalePlanError(msg) {
-		s.db.statements.unregister(stmt)
+	if stmt != nil && stmt.IsShared() && isStalePlanError(msg) {
+		s.db.statements.Unregister(stmt)
 	}
-	if stmt != nil && !stmt.unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
+	if stmt != nil && !stmt.Unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
 		s.serverConn.Unfit = true // a shared statement was deallocated on this connection
 	}
-	if stmt != nil && !stmt.unnamed && c.serverBytesLeft == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(stmt.name)) {
-		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, stmt.name, st.name) })
+	if stmt != nil && !stmt.Unnamed && c.serverBytesLeft == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(stmt.Name)) {
+		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, stmt.Name, st.name) })
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, msg...) })
 		return nil
 	}

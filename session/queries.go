@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -66,43 +67,6 @@ func (s *Server) Queries() []QueryStat {
 	return all
 }
 
-// mask returns the text in the form that package route reads, and whether it can be split into
-// tokens. See route.Encoding.Mask.
-func (x sqlSyntax) mask(text []byte) ([]byte, bool) {
-	if x.encoding == route.EncodingASCIISafe {
-		return text, true
-	}
-	return x.encoding.Mask(text)
-}
-
-// masked is like mask, for a text whose class already says whether it could be read.
-func (x sqlSyntax) masked(text []byte) []byte {
-	text, _ = x.mask(text)
-	return text
-}
-
-// recordParseSyntax stores the statement's fingerprint if the session has a non-default SQL syntax,
-// such as standard_conforming_strings = off, when the statement is prepared.
-func (st *statement) recordParseSyntax(x sqlSyntax) {
-	if x == defaultSyntax {
-		return
-	}
-	fingerprint := route.Unparsable
-	if text, ok := x.mask(st.SQL()); ok && len(text) <= maxQueryLen {
-		fingerprint = route.FingerprintOf(text, x.standardStrings)
-	}
-	st.unusualFingerprint.Store(&fingerprint)
-}
-
-// fingerprint returns the statement's fingerprint. The argument k is the statement's cached
-// classification, which holds the fingerprint for the default SQL syntax.
-func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
-	if f := st.unusualFingerprint.Load(); f != nil {
-		return *f
-	}
-	return k.fingerprint
-}
-
 // attachStatsEntryOrBlock links a Query or Bind message to the statistics entry of its statement. If the
 // administrator has blocked the statement, it marks the message as blocked instead.
 func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
@@ -131,12 +95,12 @@ func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class
 // message as blocked.
 func (s *session) attachStatsEntryToBind(b *batch, st *step) {
 	names := s.db.CatalogOrBuiltin()
-	k := st.stmt.classifyWithCatalog(names)
-	class := &k.class
-	if s.syntax.encoding != route.EncodingASCIISafe { // that class is for the unmasked text
-		class, _, _ = s.readStatement(st.stmt, names)
+	k := st.stmt.Classify(names)
+	class := &k.Class
+	if s.syntax.Encoding != route.EncodingASCIISafe { // that class is for the unmasked text
+		class = &s.readStatement(st.stmt, names).Class
 	}
-	s.attachStatsEntryOrBlock(b, st, st.stmt.SQL(), class, st.stmt.fingerprint(k))
+	s.attachStatsEntryOrBlock(b, st, st.stmt.SQL(), class, st.stmt.Fingerprint(k))
 }
 
 // countsAsWrite reports whether the statistics should count a batch as a write. It is called only
@@ -154,7 +118,7 @@ func (s *session) statsEntryForStatement(text []byte, class *route.Class, finger
 	}
 	e := table.Find(key)
 	if e == nil {
-		normalized, check := route.Normalize(s.syntax.masked(text), s.syntax.standardStrings)
+		normalized, check := route.Normalize(s.syntax.Masked(text), s.syntax.StandardStrings)
 		if check != fingerprint { // the syntax has changed since the statement was prepared
 			return s.statsEntryForUnparsableSQL()
 		}
@@ -165,7 +129,7 @@ func (s *session) statsEntryForStatement(text []byte, class *route.Class, finger
 		return e
 	}
 	e.CatalogID, e.Reason, e.Cause = catalog.ID(), class.Reason, nil
-	if class.Kind == route.Write && s.syntax == defaultSyntax {
+	if class.Kind == route.Write && s.syntax == sqltext.DefaultSyntax {
 		e.Cause = route.FindCause(text, true, catalog)
 	}
 	if e.Cause == nil && class.Kind != route.Read {

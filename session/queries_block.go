@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -62,7 +63,7 @@ func (s *session) markIfStatementBlocked(st *step, text []byte, class *route.Cla
 	}
 	blocked := s.srv.isBlocked(fingerprint) && isBlockable(class)
 	if !blocked && class.Multi && st.typ == wire.Query {
-		fingerprint, blocked = s.findBlockedStatement(s.syntax.masked(text))
+		fingerprint, blocked = s.findBlockedStatement(s.syntax.Masked(text))
 	}
 	if !blocked {
 		return false
@@ -77,9 +78,9 @@ func (s *session) markIfStatementBlocked(st *step, text []byte, class *route.Cla
 // findBlockedStatement returns the fingerprint of the first blocked statement in a multi-statement query
 // string.
 func (s *session) findBlockedStatement(text []byte) (route.Fingerprint, bool) {
-	for part := range route.Statements(text, s.syntax.standardStrings) {
-		if f := route.FingerprintOf(part, s.syntax.standardStrings); s.srv.isBlocked(f) {
-			if class := route.Classify(part, s.syntax.standardStrings, nil); isBlockable(&class) {
+	for part := range route.Statements(text, s.syntax.StandardStrings) {
+		if f := route.FingerprintOf(part, s.syntax.StandardStrings); s.srv.isBlocked(f) {
+			if class := route.Classify(part, s.syntax.StandardStrings, nil); isBlockable(&class) {
 				return f, true
 			}
 		}
@@ -102,7 +103,7 @@ func (s *session) queueFailureForBlockedStatement(st *step, msg []byte) {
 	}
 	portal, rest, _ := wire.CString(wire.Body(msg))
 	_, rest, _ = wire.CString(rest)
-	s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, missingStatementName, len(rest)), rest...)
+	s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, prepared.MissingName, len(rest)), rest...)
 }
 
 func blockedError(f route.Fingerprint) *wire.Error {

@@ -22,7 +22,7 @@ func (s *session) recordRecoveryConflict() {
 	s.readConflicted = true
 	for i := range s.cycle.steps {
 		if st := s.cycle.steps[i].stmt; st != nil {
-			st.hadConflict.Store(true)
+			st.HadConflict.Store(true)
 		}
 	}
 }
@@ -30,7 +30,7 @@ func (s *session) recordRecoveryConflict() {
 // hadRecoveryConflict reports whether a follower has cancelled one of the batch's statements before.
 func (s *session) hadRecoveryConflict() bool {
 	for i := range s.cycle.steps {
-		if st := s.cycle.steps[i].stmt; st != nil && st.hadConflict.Load() {
+		if st := s.cycle.steps[i].stmt; st != nil && st.HadConflict.Load() {
 			return true
 		}
 	}

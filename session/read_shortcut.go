@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -77,7 +78,7 @@ func (s *session) Try() (done bool) {
 // idle outside a transaction and holds no server connection.
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
-		s.syntax == defaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.unnamedTooLong &&
+		s.syntax == sqltext.DefaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.statements.UnnamedTooLong &&
 		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && s.txn == (txn.Txn{}) && s.unresolvedOnLostConn == nil
 }
 
@@ -220,9 +221,9 @@ func (s *session) finishShortcut() {
 	r := &s.shortcut.route
 	switch st := s.shortcut.request.stmt; {
 	case st == nil: // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
-		s.unnamed, s.serverConn.Statements.Unnamed = nil, 0
-	case st.unnamed:
-		s.unnamed, s.serverConn.Statements.Unnamed = st, st.id
+		s.statements.Unnamed, s.serverConn.Statements.Unnamed = nil, 0
+	case st.Unnamed:
+		s.statements.Unnamed, s.serverConn.Statements.Unnamed = st, st.ID
 	default:
 		s.traffic.Bound++
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -16,8 +17,8 @@ import (
 // shortcutGuards returns the fields that keep a session off the shortcut unless they have their usual value.
 func shortcutGuards(s *session) []any {
 	return []any{
-		&s.db, &s.config, &s.syntax.standardStrings, &s.syntax.encoding, &s.dirtySettings,
-		&s.defaultSerializable, &s.unnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.txn,
+		&s.db, &s.config, &s.syntax, &s.dirtySettings,
+		&s.defaultSerializable, &s.statements.UnnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.txn,
 		&s.unresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}
 }
@@ -34,7 +35,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 		"used or updated by the shortcut as by a task": {
 			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
 			&s.tracksReads, &s.affinity, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
-			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.parsedAt, &s.statementBytes, &s.excessBytes, &s.unnamed, &s.traffic,
+			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.excessBytes, &s.traffic,
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
@@ -76,7 +77,7 @@ func TestShortcutConsidersEveryField(t *testing.T) {
 		t.Errorf("decide whether %s can affect a read on the shortcut, then list it in this file", name)
 	}
 	// Control: fields that are left out are reported.
-	if got := unlistedFields(v, nonGuards); len(got) < len(shortcutGuards(s)) {
+	if got := unlistedFields(v, nonGuards); len(got) < len(shortcutGuards(s))-1 { // one guard is part of a listed field
 		t.Errorf("without the guards, only %v are reported", got)
 	}
 }
@@ -86,7 +87,7 @@ func TestShortcutGuards(t *testing.T) {
 	for i := range shortcutGuards(new(session)) {
 		s := &session{srv: new(Server), client: new(reactor.Conn)}
 		s.srv.config.Store(new(activeConfig))
-		s.db, s.config, s.syntax, s.connSpec = new(database), s.srv.options(), defaultSyntax, emptyConnSpec
+		s.db, s.config, s.syntax, s.connSpec = new(database), s.srv.options(), sqltext.DefaultSyntax, emptyConnSpec
 		if !s.shortcutEligible() || !s.canContinueNormally() {
 			t.Fatal("an ordinary session is not eligible for the shortcut")
 		}

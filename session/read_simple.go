@@ -4,6 +4,8 @@ import (
 	"bytes"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -17,8 +19,8 @@ import (
 //
 // The portal is unnamed and runs to completion.
 type simpleRead struct {
-	stmt          *statement // nil for a simple-protocol Query message
-	parsedAt      uint64     // when the client prepared stmt, if it is named
+	stmt          *prepared.Statement // nil for a simple-protocol Query message
+	parsedAt      uint64              // when the client prepared stmt, if it is named
 	text          []byte
 	bindTail      []byte // the part of the Bind message after the portal name and the statement name
 	expectedTypes string // message types of the expected response, without DataRow
@@ -36,7 +38,7 @@ const (
 // matchSimpleRead reports whether the client's buffer holds exactly one simple read, and if so
 // fills in r.
 func (s *session) matchSimpleRead(r *simpleRead) bool {
-	return s.matchSimpleMessages(r) && (r.stmt != nil && r.stmt.ascii || isASCII(r.text) || s.sendsNamesAsInCatalog())
+	return s.matchSimpleMessages(r) && (r.stmt != nil && r.stmt.ASCII || sqltext.IsASCII(r.text) || s.sendsNamesAsInCatalog())
 }
 
 func (s *session) matchSimpleMessages(r *simpleRead) bool {
@@ -60,13 +62,13 @@ func (s *session) matchSimpleMessages(r *simpleRead) bool {
 		return typ == wire.Bind && bytes.HasPrefix(bind, []byte{0, 0}) && r.matchExecuteAndSync(rest, "12CZ", "12TCZ") && s.matchSimpleParse(r, body[1:], catalog)
 	case typ == wire.Bind:
 		name, values, _ := wire.CString(body[1:])
-		st := s.statements[string(name)]
+		st := s.statements.Named(string(name))
 		if st == nil {
 			return false
 		}
-		k := st.classifyWithCatalog(catalog)
-		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.SQL(), bindTail: values, class: &k.class, fingerprint: st.fingerprint(k)}
-		return r.matchExecuteAndSync(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load() &&
+		k := st.Classify(catalog)
+		*r = simpleRead{stmt: st, parsedAt: s.statements.ParsedAt(string(name)), text: st.SQL(), bindTail: values, class: &k.Class, fingerprint: st.Fingerprint(k)}
+		return r.matchExecuteAndSync(rest, "2CZ", "2TCZ") && k.IsSimpleRead && !st.HadConflict.Load() &&
 			!s.mayHaveBeenReadDifferently(st) && !s.hasOtherConstantSettings(st)
 	}
 	return false
@@ -76,16 +78,16 @@ func (s *session) matchSimpleMessages(r *simpleRead) bool {
 // so, it stores the statement in r. The argument body is the part of the message after the
 // statement name.
 func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Catalog) (simple bool) {
-	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
-		k := st.classifyWithCatalog(catalog)
-		r.text, simple, r.class, r.fingerprint = st.SQL(), k.isSimpleRead, &k.class, st.fingerprint(k)
+	if st := s.statements.Unnamed; st != nil && bytes.Equal(st.Body, body) {
+		k := st.Classify(catalog)
+		r.text, simple, r.class, r.fingerprint = st.SQL(), k.IsSimpleRead, &k.Class, st.Fingerprint(k)
 	} else if text, types, ok := wire.CString(body); ok && !catalog.HasCodeForParameters(types) {
 		r.text = text
 		r.class, r.fingerprint = catalog.IdentifyRead(r.text, s.clientIn.Space())
 		simple = r.class != nil
 	}
 	if simple {
-		r.stmt = s.reuseOrCreateUnnamedStatement("", body)
+		r.stmt = s.statements.ParseUnnamed("", body, s.db.ChangeCount(), false)
 	}
 	return simple
 }
@@ -115,7 +117,7 @@ func cutMessage(data []byte) (typ byte, body, rest []byte) {
 
 // isPreparedOn reports whether the read can run on c without preparing a statement first.
 func (r *simpleRead) isPreparedOn(c *backend.Conn) bool {
-	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.HasSince(r.stmt.id, r.parsedAt))
+	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.Unnamed || c.Statements.HasSince(r.stmt.ID, r.parsedAt))
 }
 
 // bytesForServer returns the bytes to send to the server. They are the client's request, except that
@@ -123,11 +125,11 @@ func (r *simpleRead) isPreparedOn(c *backend.Conn) bool {
 // may use the buffer's free space.
 func (r *simpleRead) bytesForServer(in *wire.Buffer) []byte {
 	request := in.Bytes()
-	if r.stmt == nil || r.stmt.unnamed {
+	if r.stmt == nil || r.stmt.Unnamed {
 		return request
 	}
 	_, _, rest := cutMessage(request)
-	head := wire.AppendBindHead(in.Space()[:0], nil, r.stmt.name, len(r.bindTail))
+	head := wire.AppendBindHead(in.Space()[:0], nil, r.stmt.Name, len(r.bindTail))
 	return append(head, request[len(request)-len(rest)-len(r.bindTail):]...)
 }
 

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -54,14 +55,14 @@ const discardResponseTimeout = 50 * time.Millisecond
 // discardSpeculativeResponse discards the response to a read whose follower may have lacked a required
 // commit, and releases the connection. If the response is slow or unusual, it cancels the query and
 // discards the connection.
-func (s *session) discardSpeculativeResponse(st *statement) {
+func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
 	if len(s.serverOut) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
 		s.cancelInBackground(s.serverConn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 		return
 	}
-	if st == nil || st.unnamed {
+	if st == nil || st.Unnamed {
 		s.serverConn.Statements.Unnamed = backend.Unknown
 	}
 	s.releaseConn()

@@ -17,6 +17,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
@@ -160,10 +161,10 @@ type loopState struct {
 
 	numClients        atomic.Int64
 	counts            loopCounts
-	handOversInFlight int             // sessions being handed over to the new process
-	freeRequestStates []*requestState // free list of request states
-	freeStepSlices    [][]step        // free list of slices for cycle.steps
-	stmtNames         nameCache       // interned statement names
+	handOversInFlight int                // sessions being handed over to the new process
+	freeRequestStates []*requestState    // free list of request states
+	freeStepSlices    [][]step           // free list of slices for cycle.steps
+	stmtNames         prepared.NameCache // interned statement names
 	connSpecs         connSpecCache
 	speculationBudget readplan.SpeculationBudget
 

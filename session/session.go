@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -33,15 +34,18 @@ type session struct {
 	id          uint64 // unique within the Server
 
 	// Each embedded struct is declared in the file that implements its subject.
-	clientIdentity     // login.go: the client's identity
-	consistencyState   // session_token.go: the read policy and the token
-	heldConn           // conn_acquire.go: the held server connection
-	clientSettings     // settings.go: the session's settings
-	preparedStatements // prepared.go: the client's prepared statements
-	endState           // cancel_hangup.go: signs that the session is about to end
-	trafficState       // stats_traffic.go: traffic statistics
+	clientIdentity   // login.go: the client's identity
+	consistencyState // session_token.go: the read policy and the token
+	heldConn         // conn_acquire.go: the held server connection
+	clientSettings   // settings.go: the session's settings
+	endState         // cancel_hangup.go: signs that the session is about to end
+	trafficState     // stats_traffic.go: traffic statistics
 
-	txn txn.Txn
+	txn            txn.Txn
+	statements     prepared.Set
+	portalPurposes map[string]portalPurpose // the portals whose rows the proxy replaces, by name
+	excessBytes    int32                    // see updateExcessBytes
+
 	runState
 	*requestState               // session_request_state.go: nil while the client is idle
 	lastRoute     routeDecision // routing of the last statement, for SHOW lsnproxy.node
@@ -56,7 +60,6 @@ type runState struct {
 	cancelled         bool           // a cancel request arrived while waiting for a connection or an LSN
 	noCursorBuffering bool           // the proxy failed to buffer the rows of one of the session's cursors (cursor_buffer.go)
 	noHandOver        bool           // the session must not be handed over to another process
-	unnamedTooLong    bool           // the unnamed statement is too long to store; only the held connection has it
 	dryRunTxn         dryRunLocation // where the transaction would run if dry-run mode were off (read_dry_run.go)
 }
 
@@ -96,24 +99,6 @@ type routeDecision struct {
 	view        *topology.View // the cluster snapshot from which the node was chosen
 
 	cause *route.Cause // why the statement cannot run on a follower; nil for a read
-}
-
-// sqlSyntax holds the session settings that affect how SQL text is tokenized.
-type sqlSyntax struct {
-	standardStrings bool           // standard_conforming_strings
-	encoding        route.Encoding // client_encoding
-}
-
-var defaultSyntax = sqlSyntax{standardStrings: true}
-
-// applyParameter updates d from a parameter that the server has reported.
-func (d *sqlSyntax) applyParameter(name, value string) {
-	switch name {
-	case "standard_conforming_strings":
-		d.standardStrings = value == "on"
-	case "client_encoding":
-		d.encoding = route.EncodingOf(value)
-	}
 }
 
 // noDeadline makes Task.Wait wait without a timeout.
@@ -274,7 +259,7 @@ func (s *session) close(err error) {
 		}
 		s.releaseServerWriteBuffer()
 	}
-	s.forgetNamedStatements()
+	s.statements.ForgetNamed()
 	s.updateExcessBytes(0)
 	s.srv.removeSession(s)
 }

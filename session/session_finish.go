@@ -249,7 +249,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 		s.txn.RecordEffects(class)
 	}
 	if class.Temporary && s.cycle.hasExecute {
-		s.forceReprepareOfStatements()
+		s.statements.ExpireCopies()
 	}
 	if s.cycle.unexecutedPortals > 0 {
 		s.txn.RecordUnexecutedPortals(class, !s.onLeader && s.bindsCommand())

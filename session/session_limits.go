@@ -4,6 +4,8 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -14,7 +16,7 @@ import (
 // state may not be stored keeps the connection that has it.
 const (
 	// maxQueryLen is the longest Query message that is buffered and classified.
-	maxQueryLen = 4 << 20
+	maxQueryLen = sqltext.MaxLen
 	// maxParseLen is the longest Parse message that is buffered. It exceeds maxQueryLen because a
 	// statement that is too long to store pins its session to the connection that prepared it.
 	maxParseLen = 32 << 20
@@ -60,27 +62,19 @@ func (s *session) mustStreamMessage(data []byte, typ byte, size int) bool {
 	if typ != wire.Parse || len(data) == wire.HeaderLen {
 		return false
 	}
-	own := int(s.statementBytes)
+	own := s.statements.Bytes()
 	if data[wire.HeaderLen] == 0 { // the unnamed statement replaces its predecessor, and counts on its own
 		own = 0
 	}
 	return own+size > sessionShare && !mayStoreStatement(size, own, int(s.srv.storedBytes.Load())-int(s.excessBytes))
 }
 
-// countStatement adds a named statement to the stored bytes, or with sign -1 subtracts it. The proxy's
-// total gets the body from the statementRegistry instead, because sessions can share one.
-func (s *session) countStatement(name string, st *statement, sign int) {
-	entry := len(name) + entryOverhead
-	s.statementBytes += int32(sign * (entry + len(st.body)))
-	s.srv.storedBytes.Add(int64(sign * entry))
-}
-
 // updateExcessBytes updates what the session's unnamed statement and input buffer count toward
 // maxStoredBytes. The argument is the size of a message that the session is about to buffer, or 0.
 func (s *session) updateExcessBytes(incoming int) {
 	total := incoming
-	if s.unnamed != nil {
-		total += len(s.unnamed.body)
+	if s.statements.Unnamed != nil {
+		total += len(s.statements.Unnamed.Body)
 	}
 	if s.ended {
 		total = 0
@@ -115,24 +109,24 @@ func areSettingsTooLarge(settings *backend.Settings) bool {
 // textScan limits a search through the texts of a batch's prepared statements. A short batch can
 // use a long statement thousands of times.
 type textScan struct {
-	first  *statement
-	others map[*statement]bool
+	first  *prepared.Statement
+	others map[*prepared.Statement]bool
 	bytes  int
 }
 
 // next returns the text to search for a message that uses st, which is nil if an earlier message used
 // it too. ok is false past the limit.
-func (t *textScan) next(st *statement) (text []byte, ok bool) {
+func (t *textScan) next(st *prepared.Statement) (text []byte, ok bool) {
 	switch {
 	case st == t.first || t.others[st]:
 		return nil, true
 	case t.first == nil:
 		t.first = st
 	case t.others == nil:
-		t.others = map[*statement]bool{st: true}
+		t.others = map[*prepared.Statement]bool{st: true}
 	default:
 		t.others[st] = true
 	}
-	t.bytes += st.textLen
+	t.bytes += len(st.SQL())
 	return st.SQL(), t.bytes <= maxQueryLen
 }

@@ -11,7 +11,9 @@ import (
 	"unique"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -31,7 +33,7 @@ import (
 // clientSettings holds the settings that a session applies to each connection that it uses.
 type clientSettings struct {
 	settings            *backend.Settings // the settings as of the last time that the session was idle
-	syntax              sqlSyntax
+	syntax              sqltext.Syntax
 	defaultSerializable bool // default_transaction_isolation is serializable, which followers do not support
 	txnSettings         txnSettingsState
 	serverTimeouts      serverTimeouts
@@ -53,7 +55,7 @@ const (
 // recordParameterStatus records the new value of a parameter whose ParameterStatus message is
 // forwarded to the client immediately.
 func (s *session) recordParameterStatus(name, value string) {
-	s.syntax.applyParameter(name, value)
+	s.syntax.ApplyParameter(name, value)
 	s.setReportedParam(strings.ToLower(name), value)
 	s.cycle.paramReported = true
 }
@@ -117,7 +119,7 @@ func (s *session) mayChangeSettings() bool {
 // with the batch. It returns nil unless the batch is certain to leave the session idle.
 func (s *session) settingsToQueryAfter(b *batch) []string {
 	sets := s.settingsToQueryNow(b.class.Sets)
-	if !b.complete || s.dirtySettings == "" && sets == "" || s.unnamedTooLong || !s.leavesSessionIdle(&b.class) {
+	if !b.complete || s.dirtySettings == "" && sets == "" || s.statements.UnnamedTooLong || !s.leavesSessionIdle(&b.class) {
 		return nil
 	}
 	return s.settingsNeedingQuery(route.Union(s.dirtySettings, sets))
@@ -229,7 +231,7 @@ func (s *session) refreshSettings() error {
 			s.storeQueriedSettings(reset)
 			return nil
 		}
-		if attempt == 2 || s.unnamedTooLong {
+		if attempt == 2 || s.statements.UnnamedTooLong {
 			s.setPinReasons(s.pins | route.PinSetting) // the values cannot be queried, so keep the connection that has them
 			s.dirtySettings = ""
 			return nil
@@ -324,7 +326,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 			if known && value != base {
 				s.deferParameterStatus(name)
 				s.setReportedParam(name, base)
-				s.syntax.applyParameter(setting.ReportedName(name), base)
+				s.syntax.ApplyParameter(setting.ReportedName(name), base)
 			}
 		case name == readOnlySetting && values[name] == value: // a reload can change the default, so the value at login does not stand for it
 		case known && value == base:
@@ -395,31 +397,19 @@ func (s *session) cacheDerivedSettings(parseContext string) {
 	s.parseContext = unique.Make(s.connSpec.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + parseContext).Value()
 }
 
-// handleSettingsChange recomputes the values derived from the settings. If search_path has changed,
-// it rebinds the session's prepared statements to the current settings, because PostgreSQL resolves
-// their names again in that case (RevalidateCachedQuery in utils/cache/plancache.c). No other
-// setting changes a prepared statement.
+// handleSettingsChange recomputes the values derived from the settings. No setting but
+// search_path changes a prepared statement.
 func (s *session) handleSettingsChange() {
 	path := s.searchPath
 	if s.cacheDerivedSettings(parserSettingsKey(s.settings)); s.searchPath == path {
 		return
 	}
-	read := 0
-	for name, st := range s.statements {
-		if read += len(st.body); read > maxHeldBytes && s.task != nil { // let other sessions run
+	context := prepared.Context{Key: s.parseContext, PrivateKey: s.privateStatementKey(), Settings: s.settings.AtParse, DDLCount: s.db.ChangeCount()}
+	s.statements.ChangeSearchPath(context, func() {
+		if s.task != nil { // let other sessions run
 			s.task.Yield()
-			read = 0
 		}
-		replacement := s.statementForNewPath(st)
-		s.statements[name] = replacement
-		s.countStatement(name, st, -1)
-		s.countStatement(name, replacement, 1)
-		s.db.statements.release(st)
-	}
-	s.forceReprepareOfStatements()
-	if s.unnamed != nil {
-		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.portableBody())
-	}
+	})
 }
 
 // statementSharingKey returns the parse context for a statement that is prepared now: a key that

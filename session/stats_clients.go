@@ -65,7 +65,7 @@ func (ls *loopState) listClients() []Client {
 		if a := x.client.LocalAddr(); a != nil {
 			c.Local = a.String()
 		}
-		c.ID, c.Statements, c.Asked, c.File = x.id, len(x.statements), x.connectedAt, x.client.File()
+		c.ID, c.Statements, c.Asked, c.File = x.id, x.statements.Len(), x.connectedAt, x.client.File()
 		if x.loggedIn { // the TLS state is locked during the handshake
 			c.TLS = backend.DescribeTLS(x.client.TLS())
 		}

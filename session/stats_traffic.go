@@ -135,7 +135,7 @@ func (t *Traffic) recordAcquire(waited time.Duration) {
 // countParseOrBind counts a Parse or Bind of a named statement in a finished batch.
 func (t *Traffic) countParseOrBind(st *step) {
 	switch {
-	case st.stmt == nil || st.stmt.unnamed:
+	case st.stmt == nil || st.stmt.Unnamed:
 	case st.typ == wire.Bind:
 		t.Bound++
 	case st.typ == wire.Parse:

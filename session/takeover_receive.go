@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
-	"math"
 	"net"
 	"sync"
 
@@ -13,9 +11,10 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sessionstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/topology"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // Arrivals receives the clients that the old process hands over during a take-over. It is safe for
@@ -142,26 +141,20 @@ func (s *session) restoreState(p *sessionstate.State) error {
 	s.applyConfig(s.srv.options())
 	s.internConnSpec()
 	s.policy = s.sessionPolicy
-	s.syntax = defaultSyntax
+	s.syntax = sqltext.DefaultSyntax
 	for _, name := range []string{"standard_conforming_strings", "client_encoding"} {
 		if value, known := s.reportedParam(name); known {
-			s.syntax.applyParameter(name, value)
+			s.syntax.ApplyParameter(name, value)
 		}
 	}
 	if err := s.srv.registerRestoredSession(s, p.PID, []byte(p.CancelKey)); err != nil {
 		return err
 	}
 	s.db, s.user = s.srv.getOrCreateDatabaseState(login)
+	s.statements = prepared.NewSet(s.db.statements)
 	s.traffic = s.loopState.counts.trafficFor(login.Database)
 	s.handleSettingsChange()
-	for i := range p.Statements {
-		st := &p.Statements[i]
-		var stmtSettings *backend.Settings
-		if st.Settings != nil {
-			stmtSettings = st.Settings.AtParse
-		}
-		s.rememberStatement(st.Name, s.db.statements.acquireRestoredStatement(st, stmtSettings, s.db.ChangeCount()))
-	}
+	s.statements.Restore(p.Statements, s.db.ChangeCount())
 	s.restoreInput(p.Input)
 	return nil
 }
@@ -196,44 +189,4 @@ func (s *Server) registerRestoredSession(x *session, pid uint32, key []byte) err
 	x.authenticated = true
 	s.numAuthenticated.Add(1)
 	return nil
-}
-
-// outdatedDDLCount marks a handed-over prepared statement that was prepared before the latest
-// schema change. It never equals a database's real count of schema changes.
-const outdatedDDLCount = math.MaxUint64
-
-// acquireRestoredStatement returns the registry entry for a prepared statement that the old process has
-// handed over. The statement keeps its recorded result type. If it was prepared before a schema
-// change, or the shared entry has another result type, the session gets a private entry.
-func (s *statementRegistry) acquireRestoredStatement(p *sessionstate.Statement, settings *backend.Settings, ddlCount uint64) *statement {
-	body := p.Body
-	if p.ParamDescription != nil && len(*p.ParamDescription) > wire.HeaderLen { // an older process does not put the types there
-		body = withBuiltinTypes(body, (*p.ParamDescription)[wire.HeaderLen:])
-	}
-	if p.Name == "" {
-		return newUnnamedStatement(p.ParseContext, body)
-	}
-	if p.ResultType != nil && len(*p.ResultType) > maxWholeResultType { // an older process sends all of it
-		*p.ResultType = hashResultType(*p.ResultType)
-	}
-	if !p.Outdated {
-		st := s.acquire(p.ParseContext, settings, body, ddlCount)
-		// A session can have the same text under the settings of different transactions.
-		sameSettings := settings == nil || st.settings == nil || maps.Equal(st.settings.Values, settings.Values)
-		if sameSettings && (p.ResultType == nil || storeOnce(&st.resultType, *p.ResultType)) {
-			if p.ParamDescription != nil {
-				st.paramDescription.CompareAndSwap(nil, p.ParamDescription)
-			}
-			return st
-		}
-		s.release(st)
-	}
-	st := s.acquirePrivate(p.ParseContext, settings, body, outdatedDDLCount)
-	if p.ResultType != nil {
-		st.resultType.Store(p.ResultType)
-	}
-	if p.ParamDescription != nil {
-		st.paramDescription.Store(p.ParamDescription)
-	}
-	return st
 }

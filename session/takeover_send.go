@@ -1,9 +1,7 @@
 package session
 
 import (
-	"maps"
 	"net"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -90,7 +88,7 @@ func (ls *loopState) handOverIdleSessions() int {
 // stay in this process.
 func (s *session) mayHandOver() bool {
 	return s.srv.successor.Load() != nil && !s.txn.IsOpen() && s.serverConn == nil && s.pins == route.PinNone && !s.noHandOver &&
-		!s.dedicatedTask && !s.checkingTermination && !s.terminated && s.unresolvedOnLostConn == nil && !s.unnamedTooLong &&
+		!s.dedicatedTask && !s.checkingTermination && !s.terminated && s.unresolvedOnLostConn == nil && !s.statements.UnnamedTooLong &&
 		s.dirtySettings == "" && (s.requestState == nil || s.clientBytesToSkip == 0 && !s.deferred.hasAny() && len(s.cursors) == 0 && (s.clientIn.Len() == 0 || !s.srv.successorRejectsInput.Load()))
 }
 
@@ -170,17 +168,6 @@ func newSessionState(s *session, v *topology.View) *sessionstate.State {
 	if s.proxied {
 		state.ProxiedAddr = s.client.RemoteAddr().(*net.TCPAddr).AddrPort()
 	}
-	addStatement := func(name string, st *statement) {
-		state.Statements = append(state.Statements, sessionstate.Statement{
-			Name: name, Body: st.portableBody(), ParseContext: st.parseContext, Settings: st.settings,
-			ResultType: st.resultType.Load(), ParamDescription: st.paramDescription.Load(), Outdated: !st.unnamed && st.ddlCount != state.DDLCount,
-		})
-	}
-	if s.unnamed != nil {
-		addStatement("", s.unnamed)
-	}
-	for _, name := range slices.Sorted(maps.Keys(s.statements)) {
-		addStatement(name, s.statements[name])
-	}
+	state.Statements = s.statements.Export(state.DDLCount)
 	return state
 }

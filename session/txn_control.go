@@ -1,8 +1,7 @@
 package session
 
 import (
-	"unicode/utf8"
-
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -36,10 +35,10 @@ func (s *session) isSingleParameterlessCommand(b *batch) bool {
 	}
 	if query := take(wire.Query); query != nil {
 		text, rest, ok := wire.CString(s.stepBody(query))
-		return ok && len(rest) == 0 && isASCII(text)
+		return ok && len(rest) == 0 && sqltext.IsASCII(text)
 	}
 	for st := take(wire.Close); st != nil; st = take(wire.Close) {
-		if st.targetType != 'S' && st.targetType != 'P' || !isASCII(s.stepBody(st)) {
+		if st.targetType != 'S' && st.targetType != 'P' || !sqltext.IsASCII(s.stepBody(st)) {
 			return false
 		}
 	}
@@ -51,8 +50,8 @@ func (s *session) isSingleParameterlessCommand(b *batch) bool {
 	portal, rest, _ := wire.CString(s.stepBody(bind))
 	name, values, _ := wire.CString(rest)
 	run := s.stepBody(execute)
-	return len(portal) == 0 && isASCII(name) && bindHasNoParams(values) && len(run) == 5 && run[0] == 0 &&
-		isASCII(bind.stmt.body) && string(bind.stmt.body[bind.stmt.textLen:]) == "\x00\x00\x00"
+	return len(portal) == 0 && sqltext.IsASCII(name) && bindHasNoParams(values) && len(run) == 5 && run[0] == 0 &&
+		sqltext.IsASCII(bind.stmt.Body) && string(bind.stmt.Body[len(bind.stmt.SQL()):]) == "\x00\x00\x00"
 }
 
 // bindHasNoParams reports whether the rest of a Bind message, after the names, has no parameters and at
@@ -74,15 +73,6 @@ func bindHasNoParams(rest []byte) bool {
 	}
 	rest = rest[2:]
 	return skipFormats() && len(rest) == 0
-}
-
-func isASCII(text []byte) bool {
-	for _, c := range text {
-		if c >= utf8.RuneSelf {
-			return false
-		}
-	}
-	return true
 }
 
 // detectLeadingBegin reports whether the messages read so far are a BEGIN that the proxy can respond to
@@ -117,7 +107,7 @@ func (s *session) respondToTxnControl(b *batch, tag string) error {
 		switch st := &c.steps[i]; st.typ {
 		case wire.Close:
 			if reply(wire.CloseComplete); st.targetType == 'S' {
-				s.forgetStatement(st.name)
+				s.statements.Forget(st.name)
 			}
 		case wire.Parse:
 			s.completeParse(st)
@@ -127,7 +117,7 @@ func (s *session) respondToTxnControl(b *batch, tag string) error {
 		case wire.Describe:
 			reply(wire.NoData)
 		case wire.Query:
-			s.unnamed = nil // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
+			s.statements.Unnamed = nil // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 			fallthrough
 		case wire.Execute:
 			s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })

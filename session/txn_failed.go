@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -18,8 +19,8 @@ import (
 func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err error) {
 	if s.knowsFirstStatement() {
 		all := []byte(s.batchText())
-		text = route.First(all, s.syntax.standardStrings)
-		class = route.Classify(text, s.syntax.standardStrings, nil)
+		text = route.First(all, s.syntax.StandardStrings)
+		class = route.Classify(text, s.syntax.StandardStrings, nil)
 		exits := class.Kind == route.Commit || class.Kind == route.Rollback || class.Reason == route.ReasonSavepoint
 		if exits && len(text) < len(all) { // a syntax error anywhere in the string prevents all of it from running
 			exits, err = s.checkSyntax(all)
@@ -35,7 +36,7 @@ func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err
 // message could fail, and whether the proxy can read that statement.
 func (s *session) knowsFirstStatement() bool {
 	steps := s.cycle.steps
-	if s.syntax.encoding != route.EncodingASCIISafe || len(steps) == 0 {
+	if s.syntax.Encoding != route.EncodingASCIISafe || len(steps) == 0 {
 		return false
 	}
 	if steps[0].typ == wire.Query {
@@ -223,7 +224,7 @@ func (s *session) forceTxnFailure() {
 	err := s.runInternalQueries(func() error {
 		s.ensureServerWriteBuffer()
 		// Describing a missing statement fails without side effects.
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, prepared.MissingName)
 		s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S'})
 		err := s.sendSyncAndWait()
 		status = s.cycle.internalStatus

@@ -3,6 +3,7 @@ package session
 import (
 	"iter"
 
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -20,7 +21,7 @@ func (s *session) batchText() string {
 		case st.typ == wire.Query:
 			text, _, _ = wire.CString(s.stepBody(st))
 		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
-			text, _, _ = wire.CString(st.stmt.body)
+			text, _, _ = wire.CString(st.stmt.Body)
 		default:
 			continue
 		}
@@ -83,7 +84,7 @@ func (s *session) portalForMessage(index int, body []byte) *txn.Portal {
 }
 
 // newPortal returns the portal that a Bind message creates.
-func (s *session) newPortal(stmt *statement, bind []byte) *txn.Portal {
+func (s *session) newPortal(stmt *prepared.Statement, bind []byte) *txn.Portal {
 	name, rest, _ := wire.CString(bind)
 	_, rest, _ = wire.CString(rest)
 	if stmt == nil {

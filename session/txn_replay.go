@@ -53,7 +53,7 @@ func (s *session) queueReplayStep(step *txn.Step) {
 		case txn.RunBound:
 			name = internalQueryName
 		case txn.EmptyPortal:
-			body = withoutRows(body, s.syntax.standardStrings)
+			body = withoutRows(body, s.syntax.StandardStrings)
 		}
 		s.queueQueryInPortal(name, body, bind)
 	}

@@ -38,10 +38,10 @@ func (s *session) usesTxnStartTime(class *route.Class) bool {
 	var scan textScan
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && route.Timely(s.syntax.masked(s.stepBody(st))):
+		case st.typ == wire.Query && route.Timely(s.syntax.Masked(s.stepBody(st))):
 			return true
 		case st.typ == wire.Bind && st.stmt != nil:
-			if text, ok := scan.next(st.stmt); !ok || route.Timely(s.syntax.masked(text)) || bindsTxnStartTime(s.stepBody(st)) {
+			if text, ok := scan.next(st.stmt); !ok || route.Timely(s.syntax.Masked(text)) || bindsTxnStartTime(s.stepBody(st)) {
 				return true
 			}
 		}

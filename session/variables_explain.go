@@ -13,20 +13,14 @@ import (
 // So the statement is routed, prepared, described and checked as usual, in any protocol and format,
 // but is not executed. The proxy replaces only the result rows.
 
-// explainMark is appended to the key under which prepared statements are shared (the parse
-// context), to mark a statement as an EXPLAIN (LSNPROXY).
-const explainMark = "\x00explain"
-
-func (st *statement) isProxyExplain() bool { return strings.HasSuffix(st.parseContext, explainMark) }
-
 // rewriteExplainOption overwrites the LSNPROXY option of an EXPLAIN in text with COSTS 0, and
 // reports whether it found the option. The length stays the same, so error positions match the
 // client's text.
 func (s *session) rewriteExplainOption(text []byte) bool {
-	if s.syntax.encoding != route.EncodingASCIISafe {
+	if s.syntax.Encoding != route.EncodingASCIISafe {
 		return false
 	}
-	from, to, ok := route.Explained(text, s.syntax.standardStrings)
+	from, to, ok := route.Explained(text, s.syntax.StandardStrings)
 	if ok {
 		option := text[from:to]
 		for i := copy(option, "(COSTS 0"); i < len(option)-1; i++ {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -28,9 +29,9 @@ type portalPurpose struct {
 
 // recordPortalPurpose records whether the proxy replaces the rows of a portal. It must be called for
 // every Bind, because names are reused. stmt is nil if the proxy has not stored the statement.
-func (s *session) recordPortalPurpose(portal []byte, stmt *statement, kind route.Kind) {
+func (s *session) recordPortalPurpose(portal []byte, stmt *prepared.Statement, kind route.Kind) {
 	var p portalPurpose
-	if stmt != nil && stmt.isProxyExplain() {
+	if stmt != nil && stmt.IsProxyExplain() {
 		p.purpose = purposeExplain
 	} else if stmt != nil && kind == route.Own {
 		class := s.classifyStatement(stmt)

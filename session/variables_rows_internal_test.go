@@ -5,13 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
 // TestPortalPurposesAreBounded binds many portals with long names, as a client can in one transaction.
 func TestPortalPurposesAreBounded(t *testing.T) {
 	t.Parallel()
-	s, explain := new(session), &statement{parseContext: explainMark}
+	s, explain := new(session), &prepared.Statement{ParseContext: prepared.ExplainMark}
 	for i := range 10 * maxPortalPurposes {
 		name := []byte(strconv.Itoa(i) + strings.Repeat("x", 1000))
 		if s.recordPortalPurpose(name, explain, route.Read); s.portalPurposes[string(portalKey(name))].purpose != purposeExplain {

@@ -1,13 +1,13 @@
-package session
+package prepared
 
 import "testing"
 
 func TestBoundNames(t *testing.T) {
-	n := new(nameCache)
+	n := new(NameCache)
 	bound := [][]byte{[]byte("P0_1"), []byte("P0_2"), nil}
 	of := func() {
 		for _, name := range bound {
-			if got := n.intern(name); got != string(name) {
+			if got := n.Intern(name); got != string(name) {
 				t.Errorf("%q for %q", got, name)
 			}
 		}
