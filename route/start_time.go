@@ -11,15 +11,20 @@ import (
 // now(), CURRENT_DATE and the like, age() with one argument, or a literal such as 'now' ("Current
 // Date/Time" and "Date/Time Input" in PostgreSQL's manual). It does not look inside functions and
 // views; Class.Timed covers those. The text ends at its first zero byte, if it has one.
-func Timely(text []byte) bool {
+func Timely(text []byte) bool { return findsStartTime(text, true) }
+
+// CallsStartTime is like Timely, but ignores literals. One such as 'today' may be an ordinary word.
+func CallsStartTime(text []byte) bool { return findsStartTime(text, false) }
+
+func findsStartTime(text []byte, literals bool) bool {
 	if end := bytes.IndexByte(text, 0); end >= 0 {
 		text = text[:end]
 	}
 	// standard_conforming_strings matters only to a text with a backslash.
-	return usesStartTime(text, true) || bytes.IndexByte(text, '\\') >= 0 && usesStartTime(text, false)
+	return usesStartTime(text, true, literals) || bytes.IndexByte(text, '\\') >= 0 && usesStartTime(text, false, literals)
 }
 
-func usesStartTime(text []byte, conforming bool) bool {
+func usesStartTime(text []byte, conforming, literals bool) bool {
 	l := lex.Lexer{Src: text, Conforming: conforming}
 	var buf [lex.MaxName]byte
 	var prev2, prev lex.Token
@@ -34,7 +39,7 @@ func usesStartTime(text []byte, conforming bool) bool {
 			return true
 		case lex.TString:
 			pattern := (is(prev, "like") || prev.Word == lex.WIlike) && next.Kind != lex.TCast
-			if is(next, "uescape") || !pattern && TimelyValue(decodeLiteral(token, conforming)) {
+			if literals && (is(next, "uescape") || !pattern && TimelyValue(decodeLiteral(token, conforming))) {
 				return true
 			}
 		case lex.TWord, lex.TQuoted:

@@ -61,7 +61,7 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 		if movable, err := s.canMoveTxn(b); err != nil {
 			return err
 		} else if movable {
-			return s.moveTxnToLeader(b)
+			return s.moveTxnToLeaderForStatement(b)
 		}
 	}
 	switch {

@@ -68,7 +68,7 @@ func TestMovedTxnKeepsComputedSettings(t *testing.T) {
 	}
 }
 
-func TestStartTimeNeverChanges(t *testing.T) {
+func TestStartTimeNeverChangesSilently(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, tenantSchema, nil)
 	r, writer := p.dialRaw(t, nil), p.dialRaw(t, nil)
@@ -79,9 +79,38 @@ func TestStartTimeNeverChanges(t *testing.T) {
 	r.expectRow("select now() || ' ' || v from changed", start+" 1")
 	resume()
 
-	r.mustRun("select pg_advisory_xact_lock(1)", "table changed", "savepoint s")
-	r.expectErrorAndStatus(query("select now()"), "25001", "E")
+	r.mustRun("select 1; select 2", "set local role none")
+	r.runConversation([]turn{messageTurn(parse("", "set local app.x = 1"), bind("", ""), execute("", 0), parse("", "select 1"), bind("", ""), execute("", 0), sync)})
+	r.expectRow("select now()", start)
+
+	// A retry would not help a transaction that needs the leader, so it is only warned, and only once.
+	for i, sql := range []string{"select now(), pg_advisory_xact_lock(1)", "select now()"} {
+		response := strings.Join(r.runConversation([]turn{query(sql)}), " ")
+		if warned := strings.Contains(response, "start time of the transaction has changed"); warned != (i == 0) || strings.Contains(response, "ERROR") {
+			t.Errorf("%s: %s", sql, response)
+		}
+	}
+	r.mustRun("commit")
+
+	startTxnOnFollower(t, p, r, query("select now()"))
+	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
+	writer.mustRun("update changed set v = 2")
+	r.expectRow("select v from changed", "2")
+	r.mustRun("savepoint s", "select 'today'")
+	r.expectErrorAndStatus(query("select now()"), "40001", "E")
+	r.expectErrorAndStatus(query("rollback to s; select now()"), "40001", "E")
 	r.mustRun("rollback to s", "commit and chain", "select now()", "commit")
+}
+
+func TestBoundedTxnReadsUnchangedTableBesideCursor(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, tenantSchema, nil)
+	r, writer := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	r.mustRun("set lsnproxy.consistency = bounded", "set lsnproxy.staleness = '300ms'")
+	startTxnOnFollower(t, p, r, query("declare c cursor for select 1"))
+	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
+	writer.mustRun("update changed set v = 1", "select pg_sleep(0.4)")
+	r.expectRow("select count(*) > 0 from members", "t")
 }
 
 // TestMoveDoesNotRepeatRead prepares a write after a read that announces each run. Its finished portal must still be there.

@@ -102,7 +102,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 			return err
 		}
 	}
-	if movable, err := s.canMoveTxn(b); err != nil {
+	if movable, err := s.canMoveTxnForRead(b); err != nil {
 		return err
 	} else if !movable || s.moveWouldBlockClient(b) {
 		return s.awaitCurrentTxnFollower(read)
@@ -170,6 +170,11 @@ func (s *session) isTxnFollowerCurrent(read readplan.Read, wait time.Duration) (
 // awaitCurrentTxnFollower waits until isTxnFollowerCurrent holds, for a transaction that cannot move. It
 // returns errSnapshotOnFollower after Options.LeaderWait.
 func (s *session) awaitCurrentTxnFollower(read readplan.Read) error {
+	if exact, ok := readplan.WithoutBound(read); ok { // the transaction itself may be what stops the replay
+		if current, err := s.isTxnFollowerCurrent(exact, 0); current || err != nil {
+			return err
+		}
+	}
 	if current, err := s.isTxnFollowerCurrent(read, s.srv.options().LeaderWait); current || err != nil {
 		return err
 	}
@@ -212,7 +217,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 			return err
 		}
 	}
-	movable, err := s.canMoveTxn(b)
+	movable, err := s.canMoveTxnForRead(b)
 	switch {
 	case err != nil:
 		return err

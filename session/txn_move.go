@@ -30,7 +30,7 @@ func (s *session) moveTxnIfNeeded(b *batch) (entry txn.Entry, err error) {
 	if entry, err = s.moveTxnForStatement(b); err == nil && !s.onLeader {
 		err = s.ensureTxnIsFresh(b)
 	}
-	if err == nil && !s.onLeader && s.txn.IsOpen() && !s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.usesTxnStartTime(&b.class) {
+	if err == nil && !s.onLeader && s.txn.IsOpen() && !s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.callsTxnStartTime(&b.class) {
 		s.txn.Record().RecordStartTimeUse()
 	}
 	return entry, err
@@ -56,6 +56,9 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // a syntax error, which any server will report
 		return none, nil
 	}
+	if entry, stays := s.entryToKeepStartTime(b); stays {
+		return entry, nil
+	}
 	hadOpenPortal := len(s.portalsClosedFirst()) > 0 // beside that portal, the statement would not wait for the leader's pool
 	movable, err := s.canMoveTxn(b)
 	if movable && (hadOpenPortal || record.HasParameters() || txn.CanStayOnFollower(class) && !stays && !s.wouldExceedSettingsLimit(class)) {
@@ -70,7 +73,7 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 	case err != nil:
 		return none, err
 	case movable:
-		return none, s.moveTxnToLeader(b)
+		return none, s.moveTxnToLeaderForStatement(b)
 	case (txn.CanStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.wouldExceedSettingsLimit(class):
 		return entry, nil
 	}
@@ -111,12 +114,23 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 	if err := s.closePortals(s.portalsClosedFirst()...); err != nil || !s.isTxnFullyRecorded() {
 		return false, err
 	}
-	if !s.txn.Record().UsedStartTime() || !s.usesTxnStartTime(&b.class) {
-		if can, err := s.canContinueElsewhere(); can || err != nil {
-			return can, err
-		}
+	if can, err := s.canContinueElsewhere(); can || err != nil {
+		return can, err
 	}
-	// Nothing can use the snapshot or the state if the batch begins by ending the transaction.
+	return s.canMoveTxnToEnd(b)
+}
+
+// canMoveTxnForRead is like canMoveTxn, for a batch that could also wait for its follower.
+func (s *session) canMoveTxnForRead(b *batch) (bool, error) {
+	if s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.callsTxnStartTime(&b.class) {
+		return s.canMoveTxnToEnd(b)
+	}
+	return s.canMoveTxn(b)
+}
+
+// canMoveTxnToEnd reports whether the batch begins by ending the transaction, so that nothing can use its snapshot or its state, and
+// may take it to the leader.
+func (s *session) canMoveTxnToEnd(b *batch) (bool, error) {
 	text, class, err := s.leadingCommitOrRollback()
 	return err == nil && text != nil && class.Reason != route.ReasonSavepoint && s.mayMoveToEndTxn(b), err
 }
@@ -156,6 +170,15 @@ func (s *session) mayMoveToEndTxn(b *batch) bool {
 var errStateOnFollower = &wire.Error{
 	Code: sqlstate.ReadOnlyTransaction, Message: "cannot acquire a lock or create session state in a read-only transaction that must stay on a follower",
 	Hint: "Make this the first statement of the transaction, or begin the transaction without READ ONLY.",
+}
+
+// moveTxnToLeaderForStatement moves a transaction whose batch cannot run on a follower.
+func (s *session) moveTxnToLeaderForStatement(b *batch) error {
+	s.txn.Record().RecordMoveForStatement()
+	if err := s.moveTxnToLeader(b); err != nil {
+		return err
+	}
+	return s.checkStartTime(b)
 }
 
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After

@@ -105,7 +105,7 @@ var (
 	}
 	errSnapshotElsewhere = &wire.Error{
 		Code: sqlstate.InvalidParameterValue, Message: "cannot import a snapshot of a follower into this transaction",
-		Hint: "Begin it with ISOLATION LEVEL REPEATABLE READ READ ONLY, or export the snapshot before the first query of its transaction.",
+		Hint: "Begin it with ISOLATION LEVEL REPEATABLE READ READ ONLY. Or export the snapshot before the first query of its transaction, in a session that can use the leader.",
 	}
 )
 

@@ -2,46 +2,85 @@ package session
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // now() is the time at which a transaction began on its server, and no command can set it. So a deferred transaction begins on
-// a server when it first uses that time. A transaction on a follower does not move for a statement that uses it again. If it
-// has moved for another statement, the next use fails.
+// a server when it first uses that time, and a transaction that has used it on a follower avoids moving. If it moves nevertheless,
+// txn.StartTimeUse says what happens at the next use.
 
-var errStartTimeChanged = &wire.Error{
-	Code: sqlstate.ActiveTransaction, Message: "cannot use the start time of a transaction that has moved to another server",
-	Detail: "The transaction has used now() on a follower, and would now get a different value.",
-	Hint:   "Begin the transaction without READ ONLY, or use statement_timestamp().",
-}
+var (
+	errStartTimeChanged = &wire.Error{
+		Code: sqlstate.SerializationFailure, Message: "could not keep the start time of the transaction",
+		Detail: "The transaction has used now() on a follower, and has moved because that follower was too far behind.",
+		Hint:   "The transaction might succeed if retried.",
+	}
+	warningStartTimeChanged = &wire.Error{
+		Severity: "WARNING", Code: sqlstate.Warning, Message: "the start time of the transaction has changed",
+		Detail: "The transaction has used now() on a follower, and has moved for a statement that needs the leader.",
+		Hint:   "Run that statement before the first use of now(), or begin the transaction without READ ONLY.",
+	}
+)
 
-// checkStartTime returns errStartTimeChanged if the batch would see another start time than earlier statements did.
+// checkStartTime fails the batch, or warns the client, if the batch would see another start time than earlier statements did.
 func (s *session) checkStartTime(b *batch) error {
-	if !s.txn.HasLostStartTime() || s.txn.Status() != wire.InTx || !s.usesTxnStartTime(&b.class) {
+	use := s.txn.StartTimeUse()
+	if use == txn.StartTimeIsKept || !s.callsTxnStartTime(&b.class) || s.txn.Status() != wire.InTx && !b.class.Multi {
 		return nil
 	}
 	if first := s.firstStatementKind(b); first == route.Commit || first == route.Rollback {
 		return nil
 	}
-	return errStartTimeChanged
+	if use == txn.StartTimeFails {
+		return errStartTimeChanged
+	}
+	s.txn.Record().RecordStartTimeWarning()
+	s.clientOut.appendMessage(s.serverConn, warningStartTimeChanged.AppendNotice)
+	return s.flushToClient()
 }
 
-// usesTxnStartTime reports whether the current batch may use the transaction's start time, as now()
-// does. That time must be the same for the whole transaction.
+// entryToKeepStartTime reports whether a batch that would take its transaction to the leader stays on the follower for the sake of
+// now(), and returns what to record for it. It stays if it only reads and changes settings, and the transaction can still move later.
+func (s *session) entryToKeepStartTime(b *batch) (entry txn.Entry, stays bool) {
+	if !s.txn.Record().UsedStartTime() || !b.complete || b.size > maxSettingsBytes || s.wouldExceedSettingsLimit(&b.class) {
+		return entry, false
+	}
+	inOneString := b.class.Multi && slices.ContainsFunc(s.cycle.steps, func(st step) bool { return st.typ == wire.Query })
+	stays = !s.batchExecutes(b, func(c *route.Class) bool {
+		return c.Kind != route.Read && (inOneString || c.Reason != route.ReasonSetting || c.Pin != route.PinNone)
+	})
+	if inOneString {
+		return txn.ReadEntry(), stays && s.batchMayReadRows(b)
+	}
+	return s.batchEntry(&b.class), stays
+}
+
+// callsTxnStartTime reports whether the current batch may call a function such as now().
+func (s *session) callsTxnStartTime(class *route.Class) bool {
+	return s.findStartTime(class, route.CallsStartTime, func([]byte) bool { return false })
+}
+
+// usesTxnStartTime is like callsTxnStartTime, but also counts literals and parameters such as 'today', whatever their type.
 func (s *session) usesTxnStartTime(class *route.Class) bool {
+	return s.findStartTime(class, route.Timely, bindsTxnStartTime)
+}
+
+func (s *session) findStartTime(class *route.Class, inText, inBind func([]byte) bool) bool {
 	if class.Timed && s.cycle.hasBind {
 		return true
 	}
 	var scan textScan
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && route.Timely(s.syntax.Masked(s.stepBody(st))):
+		case st.typ == wire.Query && inText(s.syntax.Masked(s.stepBody(st))):
 			return true
 		case st.typ == wire.Bind && st.stmt != nil:
-			if text, ok := scan.next(st.stmt); !ok || route.Timely(s.syntax.Masked(text)) || bindsTxnStartTime(s.stepBody(st)) {
+			if text, ok := scan.next(st.stmt); !ok || inText(s.syntax.Masked(text)) || inBind(s.stepBody(st)) {
 				return true
 			}
 		}

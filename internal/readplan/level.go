@@ -44,6 +44,13 @@ func ChecksEachSnapshot(policy *placement.Policy) bool {
 	return g.Commits != placement.NoCommits || g.Bounded
 }
 
+// WithoutBound returns a read that requires every commit on its tables, and whether r has a bound. A follower that can serve it
+// is within any bound for r, however far it lags.
+func WithoutBound(r Read) (Read, bool) {
+	r.MayWriteLater = true
+	return r, r.Policy.Guarantees().Bounded
+}
+
 // findLevelPosition advances the search for the level's position, and returns its state.
 func (p *Plan) findLevelPosition(v *topology.View, now topology.Instant) levelState {
 	l := &p.level

@@ -234,12 +234,15 @@ func takesEffectAtOnce(name string) bool {
 }
 
 // SetLocalQuery returns a query that gives settings values until the transaction ends. Its argument is the result of
-// ValuesQuery. The role comes last, because the others may need the privileges of the previous one.
+// ValuesQuery. The role comes last, because the others may need the privileges of the previous one. A setting that has its
+// value is left alone, because the role may lack the privilege to set it.
 func SetLocalQuery(row string) string {
 	var calls, role []string
 	for field := range strings.FieldsSeq(row) {
 		name, value, isSet := ParseValueField(field)
-		call := "pg_catalog.set_config('" + name + "', " + textSQL(value) + ", true) IS NULL"
+		text := textSQL(value)
+		call := "CASE WHEN pg_catalog.current_setting('" + name + "', true) OPERATOR(pg_catalog.=) " + text +
+			" THEN false ELSE pg_catalog.set_config('" + name + "', " + text + ", true) IS NULL END"
 		if name == "role" {
 			role = append(role, call)
 		} else if isSet {

@@ -3,6 +3,7 @@ package sqlstate
 
 // Codes defined by PostgreSQL (src/backend/utils/errcodes.txt).
 const (
+	Warning                      = "01000"
 	SuccessfulCompletion         = "00000"
 	UnableToConnect              = "08001"
 	ConnectionFailure            = "08006"

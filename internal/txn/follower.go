@@ -19,6 +19,7 @@ type followerState struct {
 	portalsMayRead   bool // an open cursor or portal may take a new snapshot whenever it runs
 	usedStartTime    bool // the client may have seen now()
 	startTimeChanged bool // and the transaction has moved since
+	needsLeader      bool // it has moved for a statement, and not for its follower's lag
 }
 
 type isolationKind uint8
@@ -94,8 +95,35 @@ func (r *Record) RecordStartTimeUse() { r.usedStartTime = true }
 // UsedStartTime reports whether RecordStartTimeUse has been called. No other server has that time.
 func (r *Record) UsedStartTime() bool { return r.usedStartTime }
 
-// HasLostStartTime reports whether the transaction has moved after the client may have seen its start time.
-func (t *Txn) HasLostStartTime() bool { return t.record != nil && t.record.startTimeChanged }
+// RecordMoveForStatement is called before the transaction moves because a statement needs the leader.
+func (r *Record) RecordMoveForStatement() { r.needsLeader = true }
+
+// StartTimeUse says what happens to a statement that uses the transaction's start time.
+type StartTimeUse uint8
+
+// The values of StartTimeUse.
+const (
+	// StartTimeFails applies after a move for a follower's lag. A retry of the transaction would keep its start time.
+	StartTimeFails StartTimeUse = iota
+	// StartTimeWarns applies after a move for a statement. Every retry would move too, so an error would never go away.
+	StartTimeWarns
+	// StartTimeIsKept means that the client has not seen another value, or has been warned.
+	StartTimeIsKept
+)
+
+// StartTimeUse returns what happens to the next statement that uses the transaction's start time.
+func (t *Txn) StartTimeUse() StartTimeUse {
+	switch r := t.record; {
+	case r == nil || !r.startTimeChanged:
+		return StartTimeIsKept
+	case r.needsLeader:
+		return StartTimeWarns
+	}
+	return StartTimeFails
+}
+
+// RecordStartTimeWarning is called when the client has been told that the start time has changed.
+func (r *Record) RecordStartTimeWarning() { r.startTimeChanged = false }
 
 // ChooseFollower records the policy under which the transaction's follower is about to be chosen.
 func (r *Record) ChooseFollower(policy *placement.Policy) { r.policy, r.tokenAdvanced = policy, false }

@@ -150,9 +150,13 @@ func (r *Record) SetValues(sql string) {
 	if sql == "" || len(sql) > MaxBytes {
 		sql, r.incomplete = SnapshotSQL, true
 	}
+	found := false
 	for i := range r.entries {
-		if e := &r.entries[i]; e.kind == computedEntry && e.sql == "" {
-			e.sql, e.names = sql, nil
+		switch e := &r.entries[i]; {
+		case e.kind == computedEntry && e.sql == "":
+			e.sql, e.names, found = sql, nil, true
+		case found && (e.kind == commandEntry || e.kind == boundEntry): // such as SAVEPOINT, which may have kept other values
+			r.incomplete = true
 		}
 	}
 }
