@@ -144,7 +144,8 @@ func (s *session) enforceTimeouts(t Timeouts) {
 			_ = s.client.Close()
 		}
 	case !s.isBusy() && s.idleSince == 0: // the session has just been handed over by the old proxy process, and has no idle time yet
-	case s.txn.IsDeferred() && s.remainingTxnTime() < 0:
+	case s.txn.IsDeferred() && s.remainingTxnTime() < 0 && (s.txn.Status() == wire.InTx || s.txn.Record().MayHaveSavepoints()):
+		// An error outside a savepoint stops a server's timer (AbortTransaction in access/transam/xact.c).
 		if !s.isBusy() || s.readingClient {
 			s.endIdleSession(errTransactionTimeout)
 		} else if s.serverConn != nil && s.closeCause == nil {

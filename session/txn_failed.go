@@ -252,7 +252,7 @@ func (s *session) checkForAbortedTxn(b *batch) error {
 	switch {
 	case s.serverConn == nil:
 	case s.txn.MayHaveMissedAbort() && b.class.Kind == route.Commit:
-		return s.failCommit(errCommitAfterAbort)
+		return s.failCommit(b, errCommitAfterAbort)
 	case s.txn.HasUnreportedError():
 		if err := s.txn.TakeError(); b.class.Kind != route.Rollback {
 			return err
@@ -261,12 +261,20 @@ func (s *session) checkForAbortedTxn(b *batch) error {
 	return nil
 }
 
-// failCommit responds to a COMMIT with an error. Drivers assume that a failed COMMIT ends the transaction, so its connection
-// is closed, if no other state is lost with it.
-func (s *session) failCommit(e *wire.Error) error {
-	if !s.hasStateBeyondTxn() {
-		s.discardConn()
+// failCommit responds to a COMMIT with an error. Drivers assume that a failed COMMIT ends the transaction, so the batch is
+// finished as if it had been a ROLLBACK.
+func (s *session) failCommit(b *batch, e *wire.Error) error {
+	c := &s.cycle
+	err := s.recoverFailedTxn("ROLLBACK")
+	if err != nil || s.txn.ServerStatus() != wire.Idle {
+		s.discardConnAfterFailedBegin()
 		s.txn.End()
+		return e
+	}
+	c.class = route.Class{Kind: route.Rollback, Reason: route.ReasonTransaction}
+	c.readyStatus, c.readyForwarded = wire.Idle, true // the error comes before ReadyForQuery
+	if err := s.finishBatch(b, nil); err != nil {
+		return err
 	}
 	return e
 }

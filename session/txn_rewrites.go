@@ -38,7 +38,7 @@ var errTableRewritten = &wire.Error{
 
 // checkForRewrites returns errTableRewritten if the batch must not run because of a rewrite.
 func (s *session) checkForRewrites(b *batch) error {
-	if !s.txn.HasUnlockedTables() || !s.cycle.hasExecute && b.complete || !s.db.Freshness().IsStreamActive() {
+	if !s.txn.HasUnlockedTables() || !s.cycle.hasExecute && b.complete || !s.db.Freshness().DetectsRewrites() {
 		return nil
 	}
 	class, mayWrite := &b.class, !s.txn.Record().Modes().ReadOnly
@@ -59,7 +59,7 @@ func (s *session) checkForRewrites(b *batch) error {
 		s.db.possibleConflictAt.Store(int64(topology.Now()))
 	}
 	if class.Kind == route.Commit && s.serverConn != nil {
-		return s.failCommit(errTableRewritten)
+		return s.failCommit(b, errTableRewritten)
 	}
 	return errTableRewritten
 }

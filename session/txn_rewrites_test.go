@@ -58,6 +58,8 @@ func TestRewriteFailsOptimisticTxn(t *testing.T) {
 		{"table price_list", "truncate prices", true},
 		{"select count(*) from parts", "truncate part", true},
 		{"table prices", "update prices set n = 6", false},
+		{"table prices", "alter table prices add unique (n), add note text; alter table prices drop note, drop constraint prices_n_key", false},
+		{"table other", "create table copy as select 1 n; alter table other rename to former; alter table copy rename to other", true},
 		{"table prices", "truncate other", false},
 		{"table prices", "begin; truncate prices; rollback", false},
 		{"table prices", "begin; lock prices; insert into other values (1); commit", false},
@@ -128,6 +130,18 @@ func TestRewriteBesideUnknownTables(t *testing.T) {
 }
 
 // TestRewriteIsMissedWithoutStream shows the documented limit, and is the control of the tests above.
+func TestFailedCommitEndsTxnOfPinnedSession(t *testing.T) {
+	t.Parallel()
+	f := startRewriteFixture(t, nil)
+	f.beginAndRead("begin", "table prices")
+	f.app.mustRun("select pg_advisory_lock(1)", "insert into log values (1)", "set timezone = 'Asia/Tokyo'")
+	f.direct.mustRun("truncate prices")
+	if got := f.finish("commit"); got != "40001 I" {
+		t.Errorf("COMMIT: %s", got)
+	}
+	f.app.expectRow("select concat(count(*), pg_advisory_unlock(1), current_setting('timezone') = 'Asia/Tokyo') from log", "0tf")
+}
+
 func TestRewriteIsMissedWithoutStream(t *testing.T) {
 	t.Parallel()
 	f := startRewriteFixture(t, withoutWALStream)

@@ -72,5 +72,6 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	}
 	t.byOID[m.oid], d.lastOID = d, m.oid
 	d.binding.Store(b)
+	d.rewrites.binding.Store(b)
 	return !b.outdated
 }

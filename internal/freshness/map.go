@@ -52,12 +52,12 @@ const maxKeys = 256
 // Map maps each data file of one database to the tables and views whose contents can change when
 // the file is written. It is immutable.
 type Map struct {
-	oid       uint32
-	files     map[uint32]file
-	shared    map[uint32]fileKind
-	keys      []uint16
-	tableKeys map[uint32]uint16 // the hash of the name of each table and view, by OID
-	objects   []uint32          // sorted OIDs of the permanent relations, and of the domains and their constraints
+	oid     uint32
+	files   map[uint32]file
+	shared  map[uint32]fileKind
+	keys    []uint16
+	tables  map[uint32]table // each table and view, by OID
+	objects []uint32         // sorted OIDs of the permanent relations, and of the domains and their constraints
 
 	// opaque is a bit set, indexed by the hash of a relation's name. It marks the relations whose
 	// dependencies are not fully known, such as foreign tables and views that call user-defined
@@ -73,6 +73,12 @@ type file struct {
 	first uint32
 	count uint16
 	kind  fileKind
+}
+
+// table describes a table or view: the hash of its name, and the relations that read it.
+type table struct {
+	key     uint16
+	readers file
 }
 
 func (m *Map) relationKeys(f file) []uint16 { return m.keys[f.first:][:f.count] }
@@ -115,13 +121,10 @@ const (
 
 // newMap builds the map of a database from its relations.
 func newMap(oid uint32, relations []relation) *Map {
-	m := &Map{oid: oid, files: make(map[uint32]file, len(relations)), shared: make(map[uint32]fileKind), tableKeys: make(map[uint32]uint16)}
+	m := &Map{oid: oid, files: make(map[uint32]file, len(relations)), shared: make(map[uint32]fileKind), tables: make(map[uint32]table)}
 	for i := range relations {
 		r := &relations[i]
 		m.objects = append(m.objects, r.oid)
-		if r.class == ordinaryRelation || r.class == otherAccess {
-			m.tableKeys[r.oid] = route.RelationKey(r.name)
-		}
 		switch r.class {
 		case domainObject:
 		case index:
@@ -142,12 +145,10 @@ func newMap(oid uint32, relations []relation) *Map {
 			m.addFile(r.file, f)
 		case ordinaryRelation:
 			r.opaque = r.opaque || r.extension
-			if r.file != 0 {
-				m.addFile(r.file, m.addTableAndDependents(r))
-			}
+			m.addTable(r)
 		case otherAccess:
 			r.opaque, m.otherStorage = true, true
-			m.addFile(r.file, m.addTableAndDependents(r))
+			m.addTable(r)
 		default:
 			r.opaque = true
 			m.addFile(r.file, file{kind: wholeDatabaseFile})
@@ -156,6 +157,13 @@ func newMap(oid uint32, relations []relation) *Map {
 	slices.Sort(m.objects)
 	m.markUnknownDependencies(relations)
 	return m
+}
+
+// addTable adds a table or view.
+func (m *Map) addTable(r *relation) {
+	f := m.addTableAndDependents(r)
+	m.tables[r.oid] = table{route.RelationKey(r.name), f}
+	m.addFile(r.file, f)
 }
 
 // addFile adds a relation file to the map. Relations in different tablespaces can have the same
@@ -182,21 +190,21 @@ func catalogKind(name string) fileKind {
 
 // addTableAndDependents stores the name hashes of a table, and of all views and other relations that read it
 // directly or indirectly. It returns the entry for the table's file.
-func (m *Map) addTableAndDependents(table *relation) file {
-	table.visitedFor = table
-	found := append(make([]*relation, 0, 8), table)
+func (m *Map) addTableAndDependents(t *relation) file {
+	t.visitedFor = t
+	found := append(make([]*relation, 0, 8), t)
 	for i := 0; i < len(found); i++ {
 		if found[i].extension { // the extension's code can read the table without a statement naming it
 			return file{kind: wholeDatabaseFile}
 		}
 		for _, reader := range found[i].readers {
-			if reader.visitedFor == table {
+			if reader.visitedFor == t {
 				continue
 			}
 			if len(found) == maxKeys {
 				return file{kind: wholeDatabaseFile}
 			}
-			reader.visitedFor = table
+			reader.visitedFor = t
 			found = append(found, reader)
 		}
 	}

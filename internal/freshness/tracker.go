@@ -133,7 +133,7 @@ func (t *Tracker) Record(c *wal.Commit) {
 		}
 		return
 	}
-	t.recordRewrites(c) // first, because the other two may drop the relation maps
+	t.recordRewrites(c) // first, because it must see the relation map as it was before this commit
 	scope := max(t.recordCommitForCluster(r, c), t.recordCommitForDatabase(r, c))
 	if scope == ScopeCluster {
 		r.clusterWide.raise(c.End)
