@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -68,7 +69,7 @@ func (s *session) checkClientDisconnect() (recheckAt time.Time, err error) {
 		return noDeadline, errSessionEnded
 	// The proxy cannot send its test message to the client while a server message is only partly
 	// forwarded. Forwarding the rest of the server message detects a dead client just as well.
-	case s.hangUpProbed || s.cycle.serverBytesLeft > 0:
+	case s.hangUpProbed || s.cycle.ServerBytesLeft > 0:
 		return noDeadline, nil
 	case remaining > 0:
 		return time.Now().Add(remaining), nil
@@ -86,25 +87,25 @@ func (s *session) checkClientDisconnect() (recheckAt time.Time, err error) {
 // would have committed on a direct connection.
 func (s *session) canEndWithoutLosingWrite() bool {
 	c := &s.cycle
-	if !slices.ContainsFunc(c.steps, func(st step) bool { return st.action != actionConsume }) {
+	if !slices.ContainsFunc(c.Steps, func(st step) bool { return st.Action != exchange.ActionConsume }) {
 		return false // the proxy's own query is running, and the client's batch waits behind it
 	}
 	// If the commands that apply the settings fail, the batch is skipped and must be sent again.
-	awaitsSettings := slices.ContainsFunc(c.steps[c.nextPending:], func(st step) bool { return st.syncsSettings() })
-	sent := c.sentToServer && len(s.serverOut) == 0 && c.input != inputCopy && !awaitsSettings
+	awaitsSettings := slices.ContainsFunc(c.Pending(), func(st step) bool { return st.SyncsSettings() })
+	sent := c.SentToServer && len(s.cycle.Out) == 0 && !c.IsCopying() && !awaitsSettings
 	return (sent || !s.txn.MayHaveCommitted(&c.class)) && !s.laterInputMayWrite()
 }
 
 // laterInputMayWrite reports whether a client that is gone has sent anything after the current batch
 // that may write or commit. Input that does not fit in the buffer counts as a write.
 func (s *session) laterInputMayWrite() bool {
-	return s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() || s.bufferedInputHas(s.cycle.batchLen, s.messageMayWrite)
+	return s.cycle.ClientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() || s.bufferedInputHas(s.cycle.BatchLen, s.messageMayWrite)
 }
 
 // bufferedInputHas reports whether a whole message at or after an offset in the client's buffer matches.
 func (s *session) bufferedInputHas(offset int, matches func(typ byte, body []byte) bool) bool {
 	for data := s.clientIn.Bytes()[offset:]; ; {
-		typ, size, ok, err := s.parseClientHeader(data)
+		typ, size, ok, err := exchange.ClientHeader(data)
 		if err != nil || !ok || size > len(data) || typ == wire.Terminate {
 			return false // a server would stop reading here
 		}
@@ -142,7 +143,7 @@ func (s *session) messageMayWrite(typ byte, body []byte) bool {
 	case wire.Execute:
 		return s.txn.UnexecutedClass() != nil
 	case wire.Describe, wire.Close, wire.Flush, wire.Sync: // a Sync commits what the current batch has written
-		return s.cycle.awaitingSync && !isReadKind(s.cycle.class.Kind)
+		return s.cycle.AwaitingSync && !isReadKind(s.cycle.class.Kind)
 	}
 	return true
 }
@@ -172,7 +173,7 @@ func (s *session) batchMayCommit() bool { return s.onLeader && s.txn.MayHaveComm
 // cancelAbandonedQuery cancels the running statement of a client that has disconnected, unless the
 // statement may commit.
 func (s *session) cancelAbandonedQuery(err error) {
-	if errors.Is(err, errSessionEnded) && s.serverConn != nil && s.cycle.sentToServer && s.cycle.nextPending < len(s.cycle.steps) && !s.batchMayCommit() {
+	if errors.Is(err, errSessionEnded) && s.serverConn != nil && s.cycle.SentToServer && s.cycle.HasPending() && !s.batchMayCommit() {
 		s.cancelInBackground(s.serverConn)
 	}
 }

@@ -96,12 +96,12 @@ func (s *session) queryIdleBackendsOfSessions(timeout time.Duration, sql func(*s
 // comment.
 func (s *session) currentQueryText() string {
 	text := s.shortcut.request.text
-	for i := range s.cycle.steps {
-		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && s.cycle.batchLen >= st.off+st.size && st.size > 0:
-			text = wire.Body(s.clientIn.Bytes()[st.off : st.off+st.size])
-		case st.stmt != nil:
-			text = st.stmt.Body
+	for i := range s.cycle.Steps {
+		switch st := &s.cycle.Steps[i]; {
+		case st.Type == wire.Query && s.cycle.BatchLen >= st.Off+st.Size && st.Size > 0:
+			text = wire.Body(s.clientIn.Bytes()[st.Off : st.Off+st.Size])
+		case st.Stmt != nil:
+			text = st.Stmt.Body
 		default:
 			continue
 		}

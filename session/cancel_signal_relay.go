@@ -202,27 +202,27 @@ func (s *session) parseCancelOrTerminateCall(b *batch) (call route.SignalCall, o
 		return call, false
 	}
 	var steps []*step
-	for i := range s.cycle.steps {
-		switch st := &s.cycle.steps[i]; st.typ {
+	for i := range s.cycle.Steps {
+		switch st := &s.cycle.Steps[i]; st.Type {
 		case wire.Query, wire.Bind, wire.Execute, wire.FunctionCall:
-			if st.size == 0 || st.off+st.size > s.cycle.batchLen {
+			if st.Size == 0 || st.Off+st.Size > s.cycle.BatchLen {
 				return call, false
 			}
 			steps = append(steps, st)
 		}
 	}
-	if len(steps) == 1 && steps[0].typ == wire.Query {
+	if len(steps) == 1 && steps[0].Type == wire.Query {
 		text, _, _ := wire.CString(s.stepBody(steps[0]))
 		call, ok = route.ParseSignalCall(text)
 		return call, ok && call.PID != 0
 	}
-	if len(steps) != 2 || steps[0].typ != wire.Bind || steps[0].stmt == nil || steps[1].typ != wire.Execute {
+	if len(steps) != 2 || steps[0].Type != wire.Bind || steps[0].Stmt == nil || steps[1].Type != wire.Execute {
 		return call, false
 	}
 	bind := s.stepBody(steps[0])
 	bound, _, _ := wire.CString(bind)
 	executed, _, _ := wire.CString(s.stepBody(steps[1]))
-	text, _, _ := wire.CString(steps[0].stmt.Body)
+	text, _, _ := wire.CString(steps[0].Stmt.Body)
 	if call, ok = route.ParseSignalCall(text); ok && call.PID == 0 {
 		call.PID = parsePIDFromBind(bind)
 	}

@@ -192,7 +192,7 @@ func (s *session) updateStateAfterCatalogReload() error {
 	}
 	s.recheckPins = true
 	err := s.queryAfterBatch(func() error {
-		s.cycle.readyStatus, s.cycle.hasExecute, s.cycle.class.Resets = wire.Idle, true, class.Resets
+		s.cycle.ReadyStatus, s.cycle.hasExecute, s.cycle.class.Resets = wire.Idle, true, class.Resets
 		s.dirtySettings = route.Union(class.Sets, route.AnySetting)
 		return s.refreshSettings()
 	})

@@ -17,10 +17,10 @@ import (
 // handleSettingsSyncError discards a connection on which the session's settings could not be
 // applied, and returns the server's error. The client's batch has not run.
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
-	s.clientOut.discard(s.serverConn)
+	s.clientOut.Reset(s.serverConn)
 	s.releaseServerWriteBuffer()
-	s.cycle.skipToSyncIfErrorPrecedesQuery(0)
-	s.abandonPendingMessages(len(s.cycle.steps))
+	s.cycle.ExpectSyncAfterProxyError(0)
+	s.abandonPendingMessages()
 	s.discardConn()
 	return syncErr.cause
 }
@@ -34,8 +34,8 @@ func (s *session) handleConnLossInFollowUpQuery() {
 	} else {
 		s.recordRead(s.serverConn.Node)
 	}
-	s.clientIn.Consume(s.cycle.batchLen)
-	s.cycle.batchLen = 0
+	s.clientIn.Consume(s.cycle.BatchLen)
+	s.cycle.BatchLen = 0
 	s.releaseServerWriteBuffer()
 	s.pinConnForSessionState(&s.cycle.class) // state that the batch has created ends the session, after the response
 	s.discardConn()
@@ -44,9 +44,9 @@ func (s *session) handleConnLossInFollowUpQuery() {
 // handleConnLossAfterResponse handles a connection that was lost after the whole response had been
 // forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
-	s.txn.FinishBatch(s.cycle.readyStatus, s.cycle.failed)
-	s.clientIn.Consume(s.cycle.batchLen)
-	s.cycle.batchLen = 0
+	s.txn.FinishBatch(s.cycle.ReadyStatus, s.cycle.failed)
+	s.clientIn.Consume(s.cycle.BatchLen)
+	s.cycle.BatchLen = 0
 	s.releaseServerWriteBuffer()
 	if err := s.flushToClient(); err != nil {
 		return err
@@ -62,7 +62,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	c := &s.cycle
 	clientErr := newConnLossClientError(l.cause, c.fatalErr)
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
-	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.txn.MayHaveCommitted(&c.class)
+	outcomeUnknown := s.onLeader && c.SentToServer && !c.failed && !c.IsCopying() && s.txn.MayHaveCommitted(&c.class)
 	timedOut := errors.Is(l.cause, errQueryTimeout) || errors.Is(l.cause, errTransactionTimeout)
 	if l.endsSession && c.fatalErr != nil && c.class.Kind != route.Commit && !c.class.Multi {
 		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
@@ -81,27 +81,27 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 			clientErr.Detail = ""
 		}
 	}
-	if c.sentToServer && (s.tracksReads || s.onLeader) {
+	if c.SentToServer && (s.tracksReads || s.onLeader) {
 		s.recordRead(s.serverConn.Node) // record the node as read from, because the batch may have read or changed data there
 	}
 	if s.recordReportedCommit(); outcomeUnknown {
 		s.recordDDL(&c.class)
 		s.invalidateCatalogAfterDDL()
 	}
-	midMessage := c.serverBytesLeft > 0
+	midMessage := c.ServerBytesLeft > 0
 	if !timedOut { // a timeout has already been logged
 		s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
 			"cause", l.cause, "told", clientErr.Code)
 	}
-	answered := c.nextPending
+	answered := c.Answered()
 	if c.responseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
-		s.clientOut.discard(s.serverConn)
-		c.markResponsesDiscarded()
+		s.clientOut.Reset(s.serverConn)
+		c.MarkResponsesDiscarded()
 		answered = 0
 	}
 	s.releaseServerWriteBuffer()
-	c.skipToSyncIfErrorPrecedesQuery(answered)
-	s.abandonPendingMessages(len(c.steps))
+	c.ExpectSyncAfterProxyError(answered)
+	s.abandonPendingMessages()
 	hadState := s.discardLostConn()
 	if midMessage {
 		return errSessionEnded // an error cannot be sent in the middle of another message

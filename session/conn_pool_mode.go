@@ -65,7 +65,7 @@ func newTxnInStatementModeError() error {
 // inTxnInStatementMode reports whether the batch has left a transaction block open in statement mode.
 // The session then ends instead of sending ReadyForQuery.
 func (s *session) inTxnInStatementMode() bool {
-	return s.poolMode == ModeStatement && s.cycle.readyStatus != wire.Idle && s.cycle.readyStatus != 0
+	return s.poolMode == ModeStatement && s.cycle.ReadyStatus != wire.Idle && s.cycle.ReadyStatus != 0
 }
 
 // resetAndReleaseConn runs DISCARD ALL on the connection of a session-mode client that has
@@ -79,7 +79,7 @@ func (s *session) resetAndReleaseConn() {
 	var state byte
 	err := s.runInternalQueries(func() error {
 		_, err := s.queryValue("DISCARD ALL")
-		state = s.cycle.internalStatus
+		state = s.cycle.InternalStatus
 		return err
 	})
 	if err != nil || state != wire.Idle || s.cycle.failed {

@@ -138,7 +138,7 @@ func (s *session) handleConsoleMessage(c *Console, typ byte, body []byte) (respo
 		}
 		return s.handleConsoleQuery(c, string(text)), nil
 	case wire.Sync:
-		s.cycle.input = inputNormal
+		s.cycle.AwaitingSync = false
 		return wire.AppendReadyForQuery(nil, wire.Idle), nil
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close, wire.FunctionCall:
 		return s.rejectConsoleMessage(typ, errConsoleSimpleOnly), nil
@@ -156,10 +156,10 @@ func (s *session) rejectConsoleMessage(typ byte, reason *wire.Error) []byte {
 	case wire.Query, wire.FunctionCall:
 		return wire.AppendReadyForQuery(reason.Append(nil), wire.Idle)
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close:
-		if s.cycle.input == inputSkip {
+		if s.cycle.AwaitingSync {
 			return nil
 		}
-		s.cycle.input = inputSkip
+		s.cycle.AwaitingSync = true
 		return reason.Append(nil)
 	default:
 		return nil

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
@@ -84,12 +85,12 @@ func (s *session) batchMayAccessCursors(b *batch) bool {
 	if !b.complete || b.numStatements > 0 && (!isReadKind(b.class.Kind) || b.class.RunsUserCode()) {
 		return true
 	}
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
 		switch body := s.stepBody(st); {
-		case st.form == formMalformed,
-			(st.typ == wire.Bind || st.typ == wire.Execute) && !bytes.HasPrefix(body, []byte{0}),
-			st.targetType == 'P' && len(body) > 2:
+		case st.Form == exchange.FormMalformed,
+			(st.Type == wire.Bind || st.Type == wire.Execute) && !bytes.HasPrefix(body, []byte{0}),
+			st.TargetType == 'P' && len(body) > 2:
 			return true // a cursor is a named portal
 		}
 	}
@@ -99,8 +100,8 @@ func (s *session) batchMayAccessCursors(b *batch) bool {
 // findCursorBeingDescribed returns the buffered cursor if the batch does nothing but describe it. psycopg
 // sends such a batch after DECLARE.
 func (s *session) findCursorBeingDescribed() *bufferedCursor {
-	steps := s.cycle.steps
-	if len(steps) != 2 || steps[0].typ != wire.Describe || steps[0].targetType != 'P' || steps[0].form == formMalformed || steps[1].typ != wire.Sync || steps[1].size != wire.HeaderLen {
+	steps := s.cycle.Steps
+	if len(steps) != 2 || steps[0].Type != wire.Describe || steps[0].TargetType != 'P' || steps[0].Form == exchange.FormMalformed || steps[1].Type != wire.Sync || steps[1].Size != wire.HeaderLen {
 		return nil
 	}
 	name, _, _ := wire.CString(s.stepBody(&steps[0])[1:])
@@ -137,7 +138,7 @@ func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
 		r.text, r.paramTypes, _ = wire.CString(body[1:])
 		typ, body, rest = cutMessage(rest)
 		r.bindTail, ok = bytes.CutPrefix(body, []byte{0, 0})
-		r.stmt, r.wantsDescription = s.cycle.steps[0].stmt, string(rest) == describePortalMessage+executeSyncMessages
+		r.stmt, r.wantsDescription = s.cycle.Steps[0].Stmt, string(rest) == describePortalMessage+executeSyncMessages
 		ok = ok && typ == wire.Bind && (r.wantsDescription || string(rest) == executeSyncMessages) && requestsTextFormat(r.bindTail)
 	}
 	if !ok || r.stmt != nil && !s.isWellFormedParse(r.stmt.Body) || !s.isValidlyEncoded(r.text) {
@@ -192,7 +193,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 		name: r.Name, declaration: string(r.text[r.Start:r.Query]),
 		description: result.description, rows: result.rows, size: result.size, route: s.lastRoute,
 	})
-	s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.notices...) })
+	s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.notices...) })
 	return true, s.respondToCursorRequest(r, nil, nil, "DECLARE CURSOR")
 }
 
@@ -240,9 +241,9 @@ func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, r
 }
 
 func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
-	s.clientIn.Consume(s.cycle.batchLen)
-	s.cycle.batchLen = 0
-	s.clientOut.appendMessage(s.serverConn, appendResponse)
+	s.clientIn.Consume(s.cycle.BatchLen)
+	s.cycle.BatchLen = 0
+	s.clientOut.AppendMessage(s.serverConn, appendResponse)
 	return s.sendReadyForQuery()
 }
 

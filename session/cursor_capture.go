@@ -29,12 +29,13 @@ type capturedResponse struct {
 // transaction.
 func (s *session) runAndCaptureResponse(request []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
-	in, savedCycle, unnamed := s.clientIn, s.cycle, s.statements.Unnamed
-	s.clientIn, s.cycle, s.statements.Unnamed, s.capture = wire.Buffer{}, cycle{}, nil, result
+	in, savedCycle, unnamed := s.clientIn, s.cycle.replace(cycle{}), s.statements.Unnamed
+	s.clientIn, s.statements.Unnamed, s.capture = wire.Buffer{}, nil, result
 	defer func() {
 		s.cycle.releaseBuffers(s.loopState)
-		s.clientIn, s.cycle, s.statements.Unnamed, s.capture = in, savedCycle, unnamed, nil
-		s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
+		s.cycle.replace(savedCycle)
+		s.clientIn, s.statements.Unnamed, s.capture = in, unnamed, nil
+		s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
 	}()
 	s.clientIn.Attach(request)
 	s.clientIn.Filled(len(request))

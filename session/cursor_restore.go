@@ -111,7 +111,9 @@ func (c *bufferedCursor) appendRecreateMessages(p []byte) []byte {
 	p = wire.AppendParse(p, "", append(sql, types...))
 	p = wire.AppendExecute(append(wire.AppendBindHead(p, nil, "", len(nulls)), nulls...), "")
 	if c.position > 0 {
-		p = appendParseBindExecute(p, string(appendQuoted([]byte("MOVE FORWARD "+strconv.Itoa(c.position)+" IN "), []byte(c.name), `"`)))
+		move := appendQuoted([]byte("MOVE FORWARD "+strconv.Itoa(c.position)+" IN "), []byte(c.name), `"`)
+		p = wire.AppendParse(p, "", append(move, 0, 0, 0))
+		p = wire.AppendExecute(append(wire.AppendBindHead(p, nil, "", 6), 0, 0, 0, 0, 0, 0), "")
 	}
 	return wire.AppendEmpty(p, wire.Sync)
 }

@@ -3,15 +3,15 @@
 // a follower only if that follower has replayed the WAL that the read's consistency level requires.
 //
 // A [Server] accepts clients and owns one session for each of them. Package route classifies statements,
-// readplan decides where and when a read runs, txn has the state of a transaction, lagwatch samples the nodes, pool owns the
-// server connections, and login authenticates clients.
+// readplan decides where and when a read runs, txn has the state of a transaction, exchange matches responses to messages,
+// lagwatch samples the nodes, pool owns the server connections, and login authenticates clients.
 //
 // # Terms
 //
 //   - batch: one request, that is, the messages that a client sends before it waits for a response. It is a Query,
 //     a FunctionCall, or extended-protocol messages up to a Sync or Flush.
 //   - step: one message of a batch, or one message that the proxy adds. Steps wait in a queue for their responses.
-//   - cycle: the exchange of one batch with a server, up to the last ReadyForQuery.
+//   - cycle: one run of a batch on a server, up to the last ReadyForQuery.
 //   - internal query: a query that the proxy runs for itself. The client does not see the result.
 //   - token: the WAL position that covers what a session has written and read.
 //   - level: the consistency level of a read, which says what a follower must have replayed.

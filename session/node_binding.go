@@ -47,7 +47,7 @@ func (s *session) checkFollowerConn() error {
 	// A transaction that began on a standby stays read-only, so only a new one can write. Before its
 	// Sync has arrived, a batch may still begin one.
 	class := &s.cycle.class
-	mayBeginWrite := s.cycle.awaitingSync || !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && !s.txn.IsOnServer())
+	mayBeginWrite := s.cycle.AwaitingSync || !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && !s.txn.IsOnServer())
 	if mayBeginWrite && !s.isPromoted() {
 		if err := s.refreshStandbyStatus(); err != nil {
 			return err
@@ -88,8 +88,8 @@ func (s *session) recordStandbyStatus(value string) {
 // transaction and write. DISCARD ALL must be the first statement of its transaction.
 func (s *session) needsReadOnlyGuard() bool {
 	c := &s.cycle
-	return s.readOnly && !s.txn.IsOnServer() && !c.sentToServer && c.class.Reset != route.ResetDiscardAll &&
-		(c.awaitingSync || !isReadKind(c.class.Kind) && (c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly))
+	return s.readOnly && !s.txn.IsOnServer() && !c.SentToServer && c.class.Reset != route.ResetDiscardAll &&
+		(c.AwaitingSync || !isReadKind(c.class.Kind) && (c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly))
 }
 
 // queueReadOnlyGuard makes the transaction read-only in which the next message of a read-only session
@@ -99,13 +99,5 @@ func (s *session) queueReadOnlyGuard(next byte) {
 	if next == wire.Query && !s.cycle.class.Multi && s.serverKeepsImplicitTxn() {
 		return // the guard's transaction would stay open, even if its Execute were suspended
 	}
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, []byte("SET transaction_read_only = on\x00\x00\x00"))
-	s.serverOut = append(wire.AppendBindHead(s.serverOut, []byte(internalQueryName), internalQueryName, 6), 0, 0, 0, 0, 0, 0)
-	s.serverOut = wire.AppendExecute(s.serverOut, internalQueryName)
-	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-	for _, typ := range [...]byte{wire.Close, wire.Parse, wire.Bind, wire.Execute, wire.Close, wire.Close} {
-		s.cycle.trackInternalMessage(step{typ: typ, purpose: purposeInternalQuery})
-	}
+	s.cycle.Command("SET transaction_read_only = on")
 }

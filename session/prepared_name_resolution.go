@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -35,17 +36,17 @@ type tempCreation struct {
 // expireIfShadowed is called before st is queued in a batch that creates temporary objects. It makes a Bind
 // prepare its statement again, if one of them may have shadowed a name since the statement was prepared.
 func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreation) {
-	if last.at == 0 || st.typ == wire.Query { // an earlier part of the batch may have created one
+	if last.at == 0 || st.Type == wire.Query { // an earlier part of the batch may have created one
 		*last = tempCreation{at: backend.Tick()}
 	}
-	if st.typ != wire.Bind || st.stmt == nil {
+	if st.Type != wire.Bind || st.Stmt == nil {
 		return
 	}
-	if st.stmt != last.stmt {
-		conn.Statements.ExpireIfBefore(st.stmt.ID, last.at)
+	if st.Stmt != last.stmt {
+		conn.Statements.ExpireIfBefore(st.Stmt.ID, last.at)
 	}
-	if s.classifyStatement(st.stmt).Temporary {
-		*last = tempCreation{at: backend.Tick(), stmt: st.stmt}
+	if s.classifyStatement(st.Stmt).Temporary {
+		*last = tempCreation{at: backend.Tick(), stmt: st.Stmt}
 	}
 }
 
@@ -65,17 +66,16 @@ func mayAffectLaterParsing(class *route.Class) bool {
 // queues a Close first. It also queues a Describe to learn or check the statement's types.
 // Other sessions trust the copy without a check of their own.
 func (s *session) queueParse(conn *backend.Conn, st step) {
-	stmt := st.stmt
+	stmt := st.Stmt
 	if conn.Statements.Has(stmt.ID) {
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.Name)
-		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: stmt})
+		s.cycle.CloseStatement(stmt.Name, step{Stmt: stmt})
 	} else {
 		s.evictOldestStatement(conn)
 	}
 	conn.Statements.Add(stmt.ID)
-	if st.action != actionConsume {
-		s.serverOut = wire.AppendParse(s.serverOut, stmt.Name, stmt.Body)
-		s.cycle.steps = append(s.cycle.steps, st)
+	if st.Action != exchange.ActionConsume {
+		s.cycle.Out = wire.AppendParse(s.cycle.Out, stmt.Name, stmt.Body)
+		s.cycle.Track(st)
 		s.queueDescribe(stmt.Name, st)
 		return
 	}

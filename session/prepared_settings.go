@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -77,7 +78,7 @@ func maySetConstantSetting(class *route.Class) bool {
 // if the server must be asked for the settings that decide its constants and its encoding.
 func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *prepared.Statement, followsSet bool) {
 	c, key, settings := &s.cycle, s.statementSharingKey(), s.currentParseSettings()
-	followsExecute := c.hasExecute || c.hasQueuedExecute()
+	followsExecute := c.hasExecute || c.HasQueuedExecute()
 	mayDiffer := s.txn.MayHave(txn.LocalSettings) || settings != s.settings.AtParse || followsExecute && (maySetConstantSetting(&b.class) || maySetConstantSetting(&c.class))
 	followsSet = mayDiffer && (prepared.DependsOnConstantSettings(text) || !sqltext.IsASCII(text)) ||
 		followsExecute && (namesSetting(&b.class, "client_encoding") || namesSetting(&c.class, "client_encoding"))
@@ -96,9 +97,9 @@ var parseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
 
 // queueParseSettingsQuery asks the server for the settings under which it has just prepared stmt.
 func (s *session) queueParseSettingsQuery(stmt *prepared.Statement) {
-	s.queueOpenPortal(parseSettingsQuery)
-	s.queueFetch(0, step{result: resultParseSettings, stmt: stmt})
-	s.queueClosePortal()
+	s.cycle.OpenPortal(parseSettingsQuery)
+	s.cycle.Execute(exchange.InternalName, 0, step{Result: exchange.ResultParseSettings, Stmt: stmt})
+	s.cycle.ClosePortal(exchange.InternalName, step{})
 }
 
 // recordParseSettings stores the result of parseSettingsQuery in stmt, which is private to the session.
@@ -149,11 +150,8 @@ func (s *clientSettings) hasOtherConstantSettings(stmt *prepared.Statement) bool
 // copy of stmt other constants than its first Parse did. Any Bind or Describe can, because a server
 // analyzes a statement again after an invalidation, such as by ANALYZE.
 func (s *session) mayAnalyzeWithOtherSettings(stmt *prepared.Statement) bool {
-	return stmt.HasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.hasQueuedExecute() || s.hasOtherConstantSettings(stmt))
+	return stmt.HasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.HasQueuedExecute() || s.hasOtherConstantSettings(stmt))
 }
-
-// hasQueuedExecute reports whether a statement of the client may run ahead of the next message to be queued.
-func (c *cycle) hasQueuedExecute() bool { return c.sentToServer || c.executeQueued }
 
 // settingsToRestore returns the settings of the first Parse of stmt that a Parse which is queued now may
 // lack. They apply only under the conditions in onlyIf: if the transaction has set another search path,
@@ -162,7 +160,7 @@ func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf [
 	if stmt.Settings == nil { // for example, one of the proxy's own statements
 		return nil, nil
 	}
-	class, followsExecute := &s.cycle.class, s.cycle.hasQueuedExecute()
+	class, followsExecute := &s.cycle.class, s.cycle.HasQueuedExecute()
 	add := func(names ...string) {
 		for _, name := range names {
 			restore = append(restore, s.parseSetting(stmt.Settings, name))
@@ -200,21 +198,20 @@ func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf [
 // queueParseWithOriginalSettings queues the internal Parse st under the given statement name. If the
 // settings may have changed since the client's Parse, they are restored around it.
 func (s *session) queueParseWithOriginalSettings(name string, st step) {
-	restore, onlyIf := s.settingsToRestore(st.stmt)
+	restore, onlyIf := s.settingsToRestore(st.Stmt)
 	if restore != nil {
-		s.queueOpenPortal(setting.SwapQuery(restore, onlyIf))
-		s.queueFetch(len(restore), step{})
+		s.cycle.OpenPortal(setting.SwapQuery(restore, onlyIf))
+		s.cycle.Execute(exchange.InternalName, len(restore), step{})
 	}
-	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.ParseBody(s.serverConn.DatabaseOID))
-	s.cycle.trackInternalMessage(st)
+	s.cycle.Parse(name, st.Stmt.ParseBody(s.serverConn.DatabaseOID), st)
 	if onConn := &s.serverConn.Statements; onConn.Own == nil {
-		s.queueResultTypeCheck(name, st.stmt)
+		s.queueResultTypeCheck(name, st.Stmt)
 	} else { // the client may never use the statement, and must still be able to deallocate it
 		onConn.Unchecked[name] = struct{}{}
 	}
 	if restore != nil {
-		s.queueFetch(0, step{})
-		s.queueClosePortal()
+		s.cycle.Execute(exchange.InternalName, 0, step{})
+		s.cycle.ClosePortal(exchange.InternalName, step{})
 	}
 }
 
@@ -226,21 +223,21 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 //   - The session's role has changed. If the current role lacks USAGE on a schema, the original role is tried.
 func (s *session) prepareFirstStatement() error {
 	c := &s.cycle
-	if s.txn.ServerStatus() == wire.Failed || c.nextUnsent == len(c.steps) || s.serverConn.Statements.Own != nil {
+	if s.txn.ServerStatus() == wire.Failed || len(c.Unsent()) == 0 || s.serverConn.Statements.Own != nil {
 		return nil
 	}
-	st := &c.steps[c.nextUnsent]
-	if st.typ != wire.Bind && st.typ != wire.Describe || st.stmt == nil || !s.hasChangedSince(st.stmt, setting.ParserSettings...) {
+	st := &c.Unsent()[0]
+	if st.Type != wire.Bind && st.Type != wire.Describe || st.Stmt == nil || !s.hasChangedSince(st.Stmt, setting.ParserSettings...) {
 		return nil
 	}
-	if !s.hasOtherRole(st.stmt) && (s.txn.IsOnServer() || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.stmt, st.name) {
+	if !s.hasOtherRole(st.Stmt) && (s.txn.IsOnServer() || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.Stmt, st.Name) {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
-		err := s.prepareUnderEitherRole(st.stmt, func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
+		err := s.prepareUnderEitherRole(st.Stmt, func() { s.ensurePrepared(s.serverConn, st.Stmt, st.Name) })
 		// The batch would wait for the same lock again.
-		if err == nil && (c.failedWith(sqlstate.QueryCanceled) || c.failedWith(sqlstate.LockNotAvailable)) {
-			return wire.DecodeError(c.errorResponse)
+		if err == nil && (c.FailedWith(sqlstate.QueryCanceled) || c.FailedWith(sqlstate.LockNotAvailable)) {
+			return wire.DecodeError(c.ErrorResponse)
 		}
 		return err
 	})
@@ -255,19 +252,14 @@ func (s *session) hasOtherRole(stmt *prepared.Statement) bool {
 // it tries again under the role of the first Parse. Errors are ignored.
 func (s *session) prepareUnderEitherRole(stmt *prepared.Statement, queue func()) error {
 	c := &s.cycle
-	c.errorResponse = nil
+	c.ErrorResponse = nil
 	err := s.queryIgnoringErrors(queue)
-	if err != nil || !s.hasOtherRole(stmt) || !c.failedWith(sqlstate.InsufficientPrivilege) {
+	if err != nil || !s.hasOtherRole(stmt) || !c.FailedWith(sqlstate.InsufficientPrivilege) {
 		return err
 	}
 	c.restoresRole = true
 	defer func() { c.restoresRole = false }()
 	return s.queryIgnoringErrors(queue)
-}
-
-// failedWith reports whether an internal query has failed with the given SQLSTATE.
-func (c *cycle) failedWith(code string) bool {
-	return c.errorResponse != nil && string(wire.Field(c.errorResponse, 'C')) == code
 }
 
 // prepareDescribedStatements prepares, in a separate round trip, the statements that the batch
@@ -280,14 +272,14 @@ func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]s
 		return preQueries, nil
 	}
 	c, connStmts := &s.cycle, &s.serverConn.Statements
-	for i := c.nextUnsent; i < len(c.steps); i++ {
-		st := &c.steps[i]
+	for i := range c.Unsent() {
+		st := &c.Unsent()[i]
 		switch {
-		case st.typ == wire.Parse: // the client's own Parse takes a snapshot anyway
+		case st.Type == wire.Parse: // the client's own Parse takes a snapshot anyway
 			return preQueries, nil
-		case st.form == formMalformed || st.typ != wire.Describe || st.stmt == nil || connStmts.Own != nil:
+		case st.Form == exchange.FormMalformed || st.Type != wire.Describe || st.Stmt == nil || connStmts.Own != nil:
 			continue
-		case st.stmt.Unnamed && connStmts.Unnamed == st.stmt.ID && len(preQueries) == 0, !st.stmt.Unnamed && s.isPreparedOnConn(st.stmt, st.name):
+		case st.Stmt.Unnamed && connStmts.Unnamed == st.Stmt.ID && len(preQueries) == 0, !st.Stmt.Unnamed && s.isPreparedOnConn(st.Stmt, st.Name):
 			continue
 		}
 		err := s.queryBeforeBatch(func() error {
@@ -295,7 +287,7 @@ func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]s
 			for _, sql := range preQueries {
 				s.queueQuery(sql)
 			}
-			s.ensurePrepared(s.serverConn, st.stmt, st.name)
+			s.ensurePrepared(s.serverConn, st.Stmt, st.Name)
 			return s.sendSyncAndWait()
 		})
 		if preQueries = nil; err != nil {

@@ -2,11 +2,10 @@ package session
 
 import (
 	"encoding/hex"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -78,12 +77,12 @@ func (s *session) prepareForSQLExecute(name string) error {
 	var errResponse []byte
 	err := s.queryBeforeBatch(func() error {
 		err := s.queryIgnoringErrors(func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
-		errResponse = s.cycle.errorResponse
+		errResponse = s.cycle.ErrorResponse
 		return err
 	})
-	for i := s.cycle.nextUnsent; i < len(s.cycle.steps); i++ {
-		if st := &s.cycle.steps[i]; st.typ == wire.Query {
-			st.errorOverride = errResponse
+	for i := range s.cycle.Unsent() {
+		if st := &s.cycle.Unsent()[i]; st.Type == wire.Query {
+			st.ErrorOverride = errResponse
 		}
 	}
 	return err
@@ -132,17 +131,15 @@ func (s *session) prepareEmptyStatement(name string) error {
 	s.ensureServerWriteBuffer()
 	s.queueCloseOfPlaceholder()
 	s.serverConn.Statements.Placeholder = name
-	s.serverOut = wire.AppendParse(s.serverOut, name, []byte{0, 0, 0})
-	s.cycle.trackInternalMessage(step{typ: wire.Parse})
-	s.queueSync()
+	s.cycle.Parse(name, []byte{0, 0, 0}, step{})
+	s.cycle.Sync()
 	return s.awaitInternalResponses()
 }
 
 // queueCloseOfPlaceholder closes the empty statement that a failed DEALLOCATE has left, if any.
 func (s *session) queueCloseOfPlaceholder() {
 	if name := s.serverConn.Statements.Placeholder; name != "" {
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, name)
-		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S'})
+		s.cycle.CloseStatement(name, step{})
 	}
 }
 
@@ -151,7 +148,7 @@ func (s *session) queueCloseOfPlaceholder() {
 // tried again when it is used.
 func (s *session) useClientStatementNames() error {
 	return s.queryBeforeBatch(func() error {
-		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.queueSync) })
+		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.cycle.Sync) })
 		for name, stmt := range s.statements.All() {
 			// in a transaction, one failed Parse makes the later ones fail
 			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.hasOtherRole(stmt)) {
@@ -170,11 +167,11 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 		s.queueQuery("SAVEPOINT lsnproxy_names")
 	}
 	queue()
-	s.queueSync()
+	s.cycle.Sync()
 	if err := s.awaitInternalResponses(); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
 	}
-	if s.cycle.internalStatus == wire.Failed {
+	if s.cycle.InternalStatus == wire.Failed {
 		if _, err := s.queryValue("ROLLBACK TO SAVEPOINT lsnproxy_names"); err != nil {
 			return err
 		}
@@ -188,21 +185,19 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 // callback after each Parse, so that the caller can isolate errors with a Sync. In the middle of a
 // pipeline no Sync can be added, so one failed Parse makes the pipeline fail.
 func (s *session) queueStatementsUnderClientNames(sync func()) {
-	stmts := s.statementsIncludingPending()
+	stmts := s.cycle.NamedStatements(&s.statements)
 	s.setPinReasons(s.pins | route.PinPrepared)
 	s.recheckPins = true
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, prepared.Scratch.Name)
-	closing := step{typ: wire.Close, targetType: 'S'}
+	var closing step
 	if s.serverConn.Statements.Own == nil {
-		closing.nameChange = namesExposed
+		closing.NameChange = exchange.NamesExposed
 	}
-	s.cycle.trackInternalMessage(closing)
-	if closing.nameChange == namesExposed {
+	s.cycle.CloseStatement(prepared.Scratch.Name, closing)
+	if closing.NameChange == exchange.NamesExposed {
 		s.queueCloseOfPlaceholder()
 	}
 	for _, id := range s.serverConn.Statements.Expose() {
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, prepared.NameOf(id))
-		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &prepared.Statement{ID: id}})
+		s.cycle.CloseStatement(prepared.NameOf(id), step{Stmt: &prepared.Statement{ID: id}})
 	}
 	for _, name := range s.namesInParseOrder(stmts) {
 		if _, onConn := s.serverConn.Statements.Own[name]; !onConn {
@@ -226,25 +221,9 @@ func (s *session) namesInParseOrder(stmts map[string]*prepared.Statement) []stri
 	return append(names, executes...)
 }
 
-// statementsIncludingPending returns the session's named statements as they will be after the pending
-// Parse and Close messages.
-func (s *session) statementsIncludingPending() map[string]*prepared.Statement {
-	pending, all := s.cycle.steps[s.cycle.nextPending:], maps.Collect(s.statements.All())
-	for i := range pending {
-		switch st := &pending[i]; {
-		case st.action == actionConsume || st.form == formMalformed || st.form == formDuplicateName || st.form == formLongParse || st.name == "":
-		case st.typ == wire.Parse:
-			all[st.name] = st.stmt
-		case st.typ == wire.Close && st.targetType == 'S':
-			delete(all, st.name)
-		}
-	}
-	return all
-}
-
 // queueParseWithClientName queues an internal Parse of stmt under the client's name.
 func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt *prepared.Statement) {
-	s.queueParseWithOriginalSettings(name, step{typ: wire.Parse, name: name, stmt: stmt})
+	s.queueParseWithOriginalSettings(name, step{Name: name, Stmt: stmt})
 	conn.Statements.Own[name] = struct{}{}
 }
 
@@ -253,48 +232,40 @@ func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt
 // resolves the name.
 func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *step, msg []byte) {
 	connStmts := &conn.Statements
-	usesStatement := st.typ == wire.Bind || st.typ == wire.Describe && st.targetType == 'S'
-	st.nameChange = namesUnchanged // an earlier attempt to run the batch may have set the field
+	usesStatement := st.Type == wire.Bind || st.Type == wire.Describe && st.TargetType == 'S'
+	st.NameChange = exchange.NamesUnchanged // an earlier attempt to run the batch may have set the field
 	switch {
-	case st.typ == wire.Parse && st.stmt.Unnamed:
-		st.setsUnnamed, st.unnamedID = true, st.stmt.ID
-	case st.typ == wire.Parse:
-		if st.form == formDuplicateName { // SQL may have deallocated the old statement
+	case st.Type == wire.Parse && st.Stmt.Unnamed:
+		st.SetsUnnamed, st.UnnamedID = true, st.Stmt.ID
+	case st.Type == wire.Parse:
+		if st.Form == exchange.FormDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.stmt, st.form = s.db.statements.Acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), formNormal
+			st.Stmt, st.Form = s.db.statements.Acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), exchange.FormNormal
 		}
-		if _, exists := connStmts.Own[st.name]; !exists {
-			st.nameChange = nameAdded
+		if _, exists := connStmts.Own[st.Name]; !exists {
+			st.NameChange = exchange.NameAdded
 		}
-		connStmts.Own[st.name] = struct{}{}
-	case st.typ == wire.Close && st.targetType == 'S':
-		st.setsUnnamed = st.name == ""
-		if _, exists := connStmts.Own[st.name]; exists {
-			st.nameChange = nameRemoved
+		connStmts.Own[st.Name] = struct{}{}
+	case st.Type == wire.Close && st.TargetType == 'S':
+		st.SetsUnnamed = st.Name == ""
+		if _, exists := connStmts.Own[st.Name]; exists {
+			st.NameChange = exchange.NameRemoved
 		}
-		delete(connStmts.Own, st.name) // do not wait for the response: a Parse of the same name may follow
-	case usesStatement && st.stmt == nil:
-		s.closeOtherSessionsStatement(conn, []byte(st.name))
-	case usesStatement && st.stmt.Unnamed:
-		s.ensurePrepared(conn, st.stmt, "")
+		delete(connStmts.Own, st.Name) // do not wait for the response: a Parse of the same name may follow
+	case usesStatement && st.Stmt == nil:
+		s.closeOtherSessionsStatement(conn, []byte(st.Name))
+	case usesStatement && st.Stmt.Unnamed:
+		s.ensurePrepared(conn, st.Stmt, "")
 	case usesStatement:
-		if _, ok := connStmts.Own[st.name]; !ok {
-			s.queueParseWithClientName(conn, st.name, st.stmt)
+		if _, ok := connStmts.Own[st.Name]; !ok {
+			s.queueParseWithClientName(conn, st.Name, st.Stmt)
 		}
-		if _, unchecked := connStmts.Unchecked[st.name]; unchecked && !s.cycle.hasPendingParse(st.name) {
-			delete(connStmts.Unchecked, st.name)
-			s.queueResultTypeCheck(st.name, st.stmt)
+		if _, unchecked := connStmts.Unchecked[st.Name]; unchecked && !s.cycle.HasPendingParse(st.Name) {
+			delete(connStmts.Unchecked, st.Name)
+			s.queueResultTypeCheck(st.Name, st.Stmt)
 		}
 	}
-	s.serverOut = append(s.serverOut, msg...)
-}
-
-// hasPendingParse reports whether the client's Parse of a name awaits its response. Later messages then use the
-// new statement, or are skipped.
-func (c *cycle) hasPendingParse(name string) bool {
-	return slices.ContainsFunc(c.steps[c.nextPending:], func(st step) bool {
-		return st.typ == wire.Parse && st.action != actionConsume && st.name == name
-	})
+	s.cycle.Out = append(s.cycle.Out, msg...)
 }
 
 // batchMayDeallocate reports whether the batch runs code that may deallocate prepared statements in

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
@@ -60,7 +61,7 @@ type batch struct {
 }
 
 // readBatch reads from the client until the buffer holds a complete batch, or the part of a batch
-// that must be forwarded now. It appends each message to s.cycle.steps, the queue of messages that
+// that must be forwarded now. It appends each message to s.cycle.Steps, the queue of messages that
 // await a response.
 func (s *session) readBatch() (batch, error) {
 	b := batch{}
@@ -75,15 +76,15 @@ func (s *session) readBatch() (batch, error) {
 			continue
 		}
 		data := s.clientIn.Bytes()[b.size:]
-		typ, size, ok, err := s.parseClientHeader(data)
-		if mustWaitForEarlierMessages(typ, ok, err) && b.size > 0 {
+		typ, size, ok, err := exchange.ClientHeader(data)
+		if exchange.MustFollowEarlierMessages(typ, ok, err) && b.size > 0 {
 			b.endsWithFlush = true
 			return b, nil
 		}
 		if err != nil {
 			return b, err
 		}
-		if ok && isCopyMessage(typ) {
+		if ok && exchange.IsCopyMessage(typ) {
 			s.clientBytesToSkip = size
 			continue
 		}
@@ -97,7 +98,7 @@ func (s *session) readBatch() (batch, error) {
 			}
 			data = s.clientIn.Bytes()[b.size:] // both may have read more
 		}
-		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.hasTooManyPendingSteps() || ok && b.mustBeCutBefore(typ) {
+		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.IsFull() || ok && b.mustBeCutBefore(typ) {
 			return b, nil
 		}
 		if ok && size <= len(data) {
@@ -185,21 +186,21 @@ func (s *session) releaseBuffer(mem []byte) {
 // addMessage adds one complete client message to the batch. It ignores COPY messages outside a
 // COPY, as PostgresMain in tcop/postgres.c does, and returns errSessionEnded for Terminate.
 func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
-	st := step{typ: typ, off: b.size, size: len(msg)}
+	st := step{Type: typ, Off: b.size, Size: len(msg)}
 	b.size += len(msg)
 	switch typ {
 	case wire.Query, wire.FunctionCall:
-		b.mixesProtocols = len(s.cycle.steps) > s.cycle.nextPending
+		b.mixesProtocols = s.cycle.HasPending()
 	}
 	switch typ {
 	case wire.Query:
 		if text, _, ok := wire.CString(wire.Body(msg)); ok {
 			if s.rewriteExplainOption(text) {
-				st.purpose = purposeExplain
+				st.Purpose = exchange.PurposeExplain
 			}
 			class, fingerprint := s.classifyAndFingerprintSQL(text)
 			if name := shownVariable(&class); name != "" {
-				st.purpose, st.name = purposeShowVariable, name
+				st.Purpose, st.Name = exchange.PurposeShowVariable, name
 			}
 			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
@@ -209,8 +210,8 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			b.mergeClass(malformedClass)
 		}
 		// A malformed Query does not drop the unnamed statement.
-		if (s.statements.Unnamed != nil || s.statements.UnnamedTooLong || b.mixesProtocols) && st.form != formBlocked && !s.isWellFormedQuery(wire.Body(msg)) {
-			st.form = formMaybeUnreadable
+		if (s.statements.Unnamed != nil || s.statements.UnnamedTooLong || b.mixesProtocols) && st.Form != exchange.FormBlocked && !s.isWellFormedQuery(wire.Body(msg)) {
+			st.Form = exchange.FormMaybeUnreadable
 		}
 		b.needsServer, b.complete = true, true
 		s.cycle.hasBind, s.cycle.hasExecute = true, true
@@ -238,14 +239,14 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 		if s.portalPurposes != nil {
 			portal, _, _ := wire.CString(wire.Body(msg))
 			p := s.portalPurposes[string(portalKey(portal))]
-			st.purpose, st.name = p.purpose, p.variable
+			st.Purpose, st.Name = p.purpose, p.variable
 		}
 	case wire.CopyData, wire.CopyDone, wire.CopyFail:
 		return nil // leftover messages of a failed COPY
 	case wire.Terminate:
 		return errSessionEnded
 	}
-	s.cycle.steps = append(s.cycle.steps, st)
+	s.cycle.Add(st)
 	return nil
 }
 
@@ -261,32 +262,32 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		mark = prepared.ExplainMark
 	}
 	if len(name) == 0 {
-		st.stmt = s.statements.ParseUnnamed(mark, body, s.db.ChangeCount(), s.txn.IsOpen() || len(s.cycle.steps) > 0)
+		st.Stmt = s.statements.ParseUnnamed(mark, body, s.db.ChangeCount(), s.txn.IsOpen() || len(s.cycle.Steps) > 0)
 	} else {
-		st.name = string(name)
+		st.Name = string(name)
 		if existing := s.lookupStatement(name); existing != nil {
-			st.stmt, st.form = existing, formDuplicateName
+			st.Stmt, st.Form = existing, exchange.FormDuplicateName
 			b.mergeClass(s.classifySQL(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
 		} else {
-			st.stmt, st.followsSet = s.acquireStatementForParse(b, mark, text, body)
+			st.Stmt, st.FollowsSet = s.acquireStatementForParse(b, mark, text, body)
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}
-	if st.form != formDuplicateName {
-		st.stmt.RecordSyntax(s.syntax)
+	if st.Form != exchange.FormDuplicateName {
+		st.Stmt.RecordSyntax(s.syntax)
 	}
 	syntaxMayChange := namesSetting(&b.class, standardStringsSetting) || namesSetting(&s.cycle.class, standardStringsSetting)
-	s.addStatementToBatch(b, st.stmt)
+	s.addStatementToBatch(b, st.Stmt)
 	if syntaxMayChange && bytes.IndexByte(text, '\\') >= 0 { // the server has not reported yet how it reads a backslash
-		other := s.readingOf(st.stmt.ASCII)
+		other := s.readingOf(st.Stmt.ASCII)
 		other.StandardStrings = !other.StandardStrings
-		b.mergeClass(st.stmt.ClassifyAs(s.db.CatalogOrBuiltin(), other).Class)
+		b.mergeClass(st.Stmt.ClassifyAs(s.db.CatalogOrBuiltin(), other).Class)
 	}
 	// If no connection is free, the proxy responds to a Parse that a server has accepted before, and sends it at the first Bind.
 	// pgbench needs this: it blocks on a Parse while its other clients' open transactions hold all server connections.
-	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txn.IsLost() || s.txn.Status() == wire.Failed ||
-		!st.stmt.IsAccepted(s.connSpec.fingerprint, s.db.Generation()) || !s.mustWaitForLeaderConn()
-	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), false
+	b.needsServer = b.needsServer || st.Form == exchange.FormDuplicateName || s.txn.IsLost() || s.txn.Status() == wire.Failed ||
+		!st.Stmt.IsAccepted(s.connSpec.fingerprint, s.db.Generation()) || !s.mustWaitForLeaderConn()
+	s.cycle.Add(st)
 	return nil
 }
 
@@ -296,19 +297,19 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 	if !ok || !ok2 {
 		return s.addMalformedMessage(b, st)
 	}
-	st.name = s.loopState.stmtNames.Intern(name)
-	st.stmt = s.lookupStatement(name)
-	if st.stmt != nil {
-		s.addStatementToBatch(b, st.stmt)
+	st.Name = s.loopState.stmtNames.Intern(name)
+	st.Stmt = s.lookupStatement(name)
+	if st.Stmt != nil {
+		s.addStatementToBatch(b, st.Stmt)
 		b.countLastStatementIfRead()
 		s.attachStatsEntryToBind(b, &st)
 	} else {
 		b.mergeClass(route.Class{}) // the server will report that the statement does not exist
 	}
-	s.recordPortalPurpose(portal, st.stmt, b.lastKind)
+	s.recordPortalPurpose(portal, st.Stmt, b.lastKind)
 	b.needsServer, s.cycle.hasBind = true, true
 	s.cycle.unexecutedPortals++
-	s.cycle.steps = append(s.cycle.steps, st)
+	s.cycle.Add(st)
 	return nil
 }
 
@@ -317,25 +318,25 @@ func (s *session) addDescribeOrClose(b *batch, st step, msg []byte) error {
 	if len(body) < 2 {
 		return s.addMalformedMessage(b, st)
 	}
-	st.targetType = body[0]
+	st.TargetType = body[0]
 	name, rest, ok := wire.CString(body[1:])
 	if !ok || len(rest) > 0 {
 		return s.addMalformedMessage(b, st)
 	}
-	if st.targetType == 'S' {
-		st.name = string(name)
-		st.stmt = s.lookupStatement(name)
-		if st.typ == wire.Describe && st.stmt != nil {
-			s.addStatementToBatch(b, st.stmt)
+	if st.TargetType == 'S' {
+		st.Name = string(name)
+		st.Stmt = s.lookupStatement(name)
+		if st.Type == wire.Describe && st.Stmt != nil {
+			s.addStatementToBatch(b, st.Stmt)
 		}
 	}
-	if st.typ == wire.Close && st.targetType == 'P' {
+	if st.Type == wire.Close && st.TargetType == 'P' {
 		delete(s.portalPurposes, string(portalKey(name)))
 	}
-	if st.typ == wire.Describe || st.targetType != 'S' {
+	if st.Type == wire.Describe || st.TargetType != 'S' {
 		b.needsServer = true
 	}
-	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), s.cycle.namesSettled && st.typ != wire.Close
+	s.cycle.Add(st)
 	return nil
 }
 
@@ -362,35 +363,17 @@ var malformedClass = route.Class{Reason: route.ReasonUnreadable}
 // addMalformedMessage adds a malformed message to the batch unchanged, so that the server reports the
 // error.
 func (s *session) addMalformedMessage(b *batch, st step) error {
-	st.form = formMalformed
+	st.Form = exchange.FormMalformed
 	b.mergeClass(malformedClass)
 	b.needsServer = true
-	s.cycle.steps = append(s.cycle.steps, st)
+	s.cycle.Add(st)
 	return nil
 }
 
 // lookupStatement returns the statement that name refers to at this point in the client's message
 // stream, or nil. It takes into account Parse and Close messages whose responses are pending.
 func (s *session) lookupStatement(name []byte) *prepared.Statement {
-	c, namesSettled := &s.cycle, true
-	for i := len(c.steps) - 1; i >= c.nextPending && !c.namesSettled; i-- {
-		st := &c.steps[i]
-		if st.typ != wire.Parse && st.typ != wire.Close || st.action == actionConsume || st.form == formMalformed {
-			continue
-		}
-		namesSettled = false
-		switch {
-		case st.name != string(name):
-		case st.typ == wire.Parse && st.form == formLongParse:
-			return nil
-		case st.typ == wire.Parse && st.form != formDuplicateName:
-			return st.stmt
-		case st.typ == wire.Close && st.targetType == 'S':
-			return nil
-		}
-	}
-	c.namesSettled = namesSettled
-	return s.statements.Find(name)
+	return s.cycle.FindStatement(name, &s.statements)
 }
 
 // mergeClass merges the classification of one more statement into the batch's classification. A

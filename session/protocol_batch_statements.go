@@ -18,9 +18,9 @@ func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 		if s.mayRunCommandInPortal() && !yield(route.Class{}) {
 			return
 		}
-		for i := range s.cycle.steps {
-			switch st := &s.cycle.steps[i]; {
-			case st.typ == wire.Query:
+		for i := range s.cycle.Steps {
+			switch st := &s.cycle.Steps[i]; {
+			case st.Type == wire.Query:
 				text, _, _ := wire.CString(s.stepBody(st))
 				text, ok := s.readingOf(sqltext.IsASCII(text)).MaskForCatalog(text)
 				if !ok { // one may end the transaction, and another read
@@ -34,7 +34,7 @@ func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 						return
 					}
 				}
-			case st.typ == wire.Bind && st.stmt != nil && !yield(s.classifyStatement(st.stmt)), st.typ == wire.FunctionCall && !yield(route.Class{}):
+			case st.Type == wire.Bind && st.Stmt != nil && !yield(s.classifyStatement(st.Stmt)), st.Type == wire.FunctionCall && !yield(route.Class{}):
 				return
 			}
 		}

@@ -1,9 +1,8 @@
 package session
 
 import (
-	"strconv"
-
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -26,18 +25,22 @@ func (s *session) forwardClientInput() error {
 	s.lastInputAt = s.loop.Clock()
 	s.ensureServerWriteBuffer()
 	switch {
-	case c.clientBytesLeft > 0:
-		n := min(c.clientBytesLeft, s.clientIn.Len())
-		s.serverOut = append(s.serverOut, s.clientIn.Bytes()[:n]...)
-		c.clientBytesLeft -= n
+	case c.ClientBytesLeft > 0:
+		n := min(c.ClientBytesLeft, s.clientIn.Len())
+		s.cycle.Out = append(s.cycle.Out, s.clientIn.Bytes()[:n]...)
+		c.ClientBytesLeft -= n
 		s.scanLongQueryChunk(s.clientIn.Bytes()[:n])
 		s.clientIn.Consume(n)
 		return nil
 	case s.clientBytesToSkip > 0:
 		s.discardSkippedInput()
 		return nil
-	case c.input == inputCopy:
-		return s.forwardCopyData()
+	case c.IsCopying():
+		terminated, err := c.ForwardCopyData(&s.clientIn)
+		if terminated {
+			return errSessionEnded
+		}
+		return err
 	default:
 		return s.forwardRestOfBatch()
 	}
@@ -49,7 +52,7 @@ func (s *session) forwardClientInput() error {
 func (s *session) clientBytesNeeded() int {
 	typ, size, ok, _ := wire.Header(s.clientIn.Bytes())
 	switch {
-	case !ok || s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || s.cycle.input == inputCopy:
+	case !ok || s.cycle.ClientBytesLeft > 0 || s.clientBytesToSkip > 0 || s.cycle.IsCopying():
 		return wire.HeaderLen
 	case s.mustStreamMessage(s.clientIn.Bytes(), typ, size):
 		return min(size, longMessagePrefix)
@@ -74,22 +77,22 @@ func (s *session) forwardRestOfBatch() error {
 	flush := false
 	for !b.complete && !flush {
 		data := s.clientIn.Bytes()[b.size:]
-		typ, size, ok, err := s.parseClientHeader(data)
-		if mustWaitForEarlierMessages(typ, ok, err) && s.cycle.input != inputSkip && s.cycle.nextPending < len(s.cycle.steps) {
+		typ, size, ok, err := exchange.ClientHeader(data)
+		if exchange.MustFollowEarlierMessages(typ, ok, err) && !s.cycle.IsSkipping() && s.cycle.HasPending() {
 			flush = true
 			break
 		}
 		if err != nil {
 			return err
 		}
-		if flush = s.cycle.hasTooManyPendingSteps(); flush || ok && b.mustBeCutBefore(typ) {
+		if flush = s.cycle.IsFull(); flush || ok && b.mustBeCutBefore(typ) {
 			break
 		}
 		if stream := ok && s.mustStreamMessage(data, typ, size); stream || !ok || size > len(data) {
 			if !stream || b.size > 0 || len(data) < min(size, longMessagePrefix) {
 				break
 			}
-			if s.cycle.input == inputSkip || isCopyMessage(typ) {
+			if s.cycle.IsSkipping() || exchange.IsCopyMessage(typ) {
 				s.clientBytesToSkip = size
 				s.discardSkippedInput()
 				return nil
@@ -97,13 +100,13 @@ func (s *session) forwardRestOfBatch() error {
 			return s.forwardLongMessage(typ, size)
 		}
 		switch {
-		case s.cycle.input == inputSkip && typ != wire.Sync && typ != wire.Terminate:
+		case s.cycle.IsSkipping() && typ != wire.Sync && typ != wire.Terminate:
 			b.size += size
 			s.clientIn.Consume(b.size) // after an error, the server would ignore the message too
 			b.size = 0
 		case typ == wire.Flush && size == wire.HeaderLen:
 			b.size += size
-			flush, s.cycle.outputIsDue = true, true
+			flush, s.cycle.OutputIsDue = true, true
 		default:
 			if err := s.addMessage(&b, typ, data[:size]); err != nil {
 				return err
@@ -117,33 +120,13 @@ func (s *session) forwardRestOfBatch() error {
 		s.dropCompletedSteps()
 		s.cycle.forwardedBytes, flush = 0, true // the Flush completes the remaining steps before the next call
 	}
-	if flush || !b.complete && s.cycle.hasTooManyPendingSteps() {
-		s.serverOut = wire.AppendEmpty(s.serverOut, wire.Flush)
+	if flush || !b.complete && s.cycle.IsFull() {
+		s.cycle.Flush()
 	}
 	s.clientIn.Consume(b.size)
-	s.cycle.awaitingSync = !b.complete
+	s.cycle.AwaitingSync = !b.complete
 	s.respondToProxyHandledMessages()
 	return s.flushUnlessEarly()
-}
-
-// parseClientHeader parses the header of a client message. Like SocketBackend in tcop/postgres.c,
-// it rejects an unknown message type and a length that is too large for the type, even if the
-// message would be skipped.
-func (s *session) parseClientHeader(data []byte) (typ byte, size int, ok bool, err error) {
-	typ, size, ok, err = wire.Header(data)
-	if !ok || err != nil {
-		return typ, size, ok, err
-	}
-	switch typ {
-	case wire.Query, wire.FunctionCall, wire.Bind, wire.Parse, wire.CopyData:
-	case wire.Execute, wire.Describe, wire.Close, wire.Flush, wire.Sync, wire.CopyDone, wire.CopyFail, wire.Terminate:
-		if size > 10000+1 {
-			return typ, size, ok, wire.ErrFraming
-		}
-	default:
-		return typ, size, ok, newProtocolError("invalid frontend message type " + strconv.Itoa(int(typ)))
-	}
-	return typ, size, ok, nil
 }
 
 // forwardLongMessage starts streaming a client message to the server when the message is too long
@@ -153,16 +136,16 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	data := s.clientIn.Bytes()
 	data = data[:min(size, len(data))]
 	s.cycle.forwardedBytes += size
-	st := step{typ: typ}
+	st := step{Type: typ}
 	class := sqltext.Unreadable
 	rest := data
 	switch typ {
 	case wire.Query, wire.FunctionCall:
-		st.setsUnnamed, st.form = typ == wire.Query, formMaybeUnreadable
-		s.cycle.awaitingSync = false
+		st.SetsUnnamed, st.Form = typ == wire.Query, exchange.FormMaybeUnreadable
+		s.cycle.AwaitingSync = false
 		class.Pin = route.PinNone
 		if typ == wire.Query {
-			st.query = s.statsEntryForUnparsableSQL()
+			st.Query = s.statsEntryForUnparsableSQL()
 		}
 	case wire.Parse:
 		name, after, ok := wire.CString(data[wire.HeaderLen:])
@@ -172,37 +155,37 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		// With the client's names on the connection, the server itself finds a name in use. After a
 		// DEALLOCATE in this batch, the name may be free.
 		if len(name) > 0 && s.lookupStatement(name) != nil && s.serverConn.Statements.Own == nil && s.cycle.class.Reset < route.ResetDeallocate {
-			st.form, st.name, st.stmt, class = formDuplicateName, string(name), prepared.Scratch, malformedClass
-			s.queueParseUnderScratchName([]byte{0, 0, 0}) // so that the server finds the name in use
+			st.Form, st.Name, st.Stmt, class = exchange.FormDuplicateName, string(name), prepared.Scratch, malformedClass
+			s.cycle.ParseAsScratch([]byte{0, 0, 0}) // so that the server finds the name in use
 			rest = after
-			s.serverOut = wire.AppendParseHead(s.serverOut, prepared.Scratch.Name, size-(len(data)-len(after)))
+			s.cycle.Out = wire.AppendParseHead(s.cycle.Out, prepared.Scratch.Name, size-(len(data)-len(after)))
 			break
 		}
-		st.setsUnnamed, st.unnamedID = len(name) == 0, backend.Unknown
-		st.form, st.name, st.stmt = formLongParse, string(name), prepared.NewUnnamed("", nil)
+		st.SetsUnnamed, st.UnnamedID = len(name) == 0, backend.Unknown
+		st.Form, st.Name, st.Stmt = exchange.FormLongParse, string(name), prepared.NewUnnamed("", nil)
 	case wire.Bind:
 		portal, after, ok := wire.CString(data[wire.HeaderLen:])
 		name, after, ok2 := wire.CString(after)
 		if !ok || !ok2 {
 			return newProtocolError("statement or portal name too long")
 		}
-		st.stmt = s.lookupStatement(name)
-		if st.stmt != nil {
-			class = s.classifyStatement(st.stmt)
+		st.Stmt = s.lookupStatement(name)
+		if st.Stmt != nil {
+			class = s.classifyStatement(st.Stmt)
 			s.attachStatsEntryToBind(new(batch), &st)
 		}
-		s.recordPortalPurpose(portal, st.stmt, class.Kind)
+		s.recordPortalPurpose(portal, st.Stmt, class.Kind)
 		fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
-		if st.form == formBlocked {
-			s.serverOut = wire.AppendBindHead(s.serverOut, portal, prepared.MissingName, size-fixed)
+		if st.Form == exchange.FormBlocked {
+			s.cycle.Out = wire.AppendBindHead(s.cycle.Out, portal, prepared.MissingName, size-fixed)
 			rest = after
-		} else if st.stmt != nil && s.serverConn.Statements.Own == nil {
-			st.name = string(name)
-			s.ensurePrepared(s.serverConn, st.stmt, st.name)
-			s.serverOut = wire.AppendBindHead(s.serverOut, portal, st.stmt.Name, size-fixed)
+		} else if st.Stmt != nil && s.serverConn.Statements.Own == nil {
+			st.Name = string(name)
+			s.ensurePrepared(s.serverConn, st.Stmt, st.Name)
+			s.cycle.Out = wire.AppendBindHead(s.cycle.Out, portal, st.Stmt.Name, size-fixed)
 			rest = after
-		} else if st.stmt != nil {
-			st.name = string(name)
+		} else if st.Stmt != nil {
+			st.Name = string(name)
 			s.queueMessageWithClientStatementName(s.serverConn, &st, nil)
 		} else {
 			s.closeOtherSessionsStatement(s.serverConn, name)
@@ -210,10 +193,10 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	default:
 		return wire.ErrFraming
 	}
-	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), false
-	s.cycle.nextUnsent = len(s.cycle.steps)
-	s.serverOut = append(s.serverOut, rest...)
-	s.cycle.clientBytesLeft = size - len(data)
+	s.cycle.Add(st)
+	s.cycle.MarkQueued()
+	s.cycle.Out = append(s.cycle.Out, rest...)
+	s.cycle.ClientBytesLeft = size - len(data)
 	if typ == wire.Query {
 		s.beginScanningLongQuery(data[wire.HeaderLen:])
 	}

@@ -2,28 +2,14 @@ package session
 
 import (
 	"errors"
-	"slices"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // When the proxy fails a batch itself, the client may already have sent more. That input must not
 // run if a server would skip it, or if it belongs to a transaction that has not begun.
-
-// skipToSyncIfErrorPrecedesQuery handles a batch that ends with a Query or FunctionCall after extended-protocol
-// messages, as pgjdbc sends with autosave. If the error is for one of those, a server skips everything up to
-// the next Sync. The client has the responses to the first answered steps. A Close cannot fail.
-func (c *cycle) skipToSyncIfErrorPrecedesQuery(answered int) {
-	last := byte(0)
-	mayFail := false
-	for _, st := range c.steps[answered:] {
-		if st.action != actionConsume {
-			last, mayFail = st.typ, mayFail || slices.Contains([]byte{wire.Parse, wire.Bind, wire.Describe, wire.Execute}, st.typ)
-		}
-	}
-	c.awaitingSync = c.awaitingSync || mayFail && (last == wire.Query || last == wire.FunctionCall)
-}
 
 // errInputAfterFailedBegin ends a session whose next statements would each commit by themselves. BEGIN
 // does not wait or fail on a server, so drivers send them without waiting for its response.
@@ -46,11 +32,10 @@ func (s *session) hasSentMoreInput() bool {
 // report it, and done is then false.
 func (s *session) discardRestOfBatch() (done bool, err error) {
 	c := &s.cycle
-	s.clientIn.Consume(c.batchLen)
-	c.batchLen = 0
-	s.clientBytesToSkip += c.clientBytesLeft
-	c.clientBytesLeft = 0
-	for c.awaitingSync = c.awaitingSync || c.endsWithProxySync; c.awaitingSync; {
+	c.ConsumeBatch(&s.clientIn)
+	s.clientBytesToSkip += c.ClientBytesLeft
+	c.ClientBytesLeft = 0
+	for c.AwaitingSync = c.AwaitingSync || c.EndsWithProxySync; c.AwaitingSync; {
 		if s.clientIn.Len() == 0 || s.clientBytesToSkip == 0 && s.clientIn.Len() < wire.HeaderLen {
 			if err := s.growBufferAndReadClient(wire.HeaderLen); err != nil {
 				return false, err
@@ -61,7 +46,7 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 			s.discardSkippedInput()
 			continue
 		}
-		typ, size, _, err := s.parseClientHeader(s.clientIn.Bytes())
+		typ, size, _, err := exchange.ClientHeader(s.clientIn.Bytes())
 		if err != nil {
 			return false, err
 		}
@@ -70,10 +55,10 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 			return false, errSessionEnded
 		case wire.Sync, wire.Query, wire.FunctionCall:
 			if typ == wire.Sync && size != wire.HeaderLen {
-				c.awaitingSync = false
+				c.AwaitingSync = false
 				return false, nil
 			}
-			c.awaitingSync = typ != wire.Sync && len(c.steps) > 0
+			c.AwaitingSync = typ != wire.Sync && len(c.Steps) > 0
 		}
 		s.clientBytesToSkip = size
 		s.discardSkippedInput()
@@ -87,13 +72,13 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 	s.txn.Fail()
 	if s.serverConn == nil {
 		paramMessages := s.revertReportedParams()
-		s.clientOut.appendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
+		s.clientOut.AppendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
 	}
-	s.clientOut.appendMessage(s.serverConn, e.Append)
+	s.clientOut.AppendMessage(s.serverConn, e.Append)
 	if err := s.flushToClient(); err != nil {
 		return err
 	}
-	s.cycle.skipToSyncIfErrorPrecedesQuery(s.cycle.nextPending)
+	s.cycle.ExpectSyncAfterProxyError(s.cycle.Answered())
 	if done, err := s.discardRestOfBatch(); err != nil || !done {
 		return err
 	}
@@ -105,7 +90,7 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 
 // sendReadyForQuery ends the response to a batch with ReadyForQuery.
 func (s *session) sendReadyForQuery() error {
-	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, s.txn.Status()) })
+	s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, s.txn.Status()) })
 	return s.flushToClient()
 }
 

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"errors"
 
-	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -38,14 +38,14 @@ const (
 // runInternalQueries executes the proxy's own queries, by calling the run function, while the client's
 // batch waits. Any output that they produce for the client is discarded.
 func (s *session) runInternalQueries(run func() error) error {
-	saved := s.cycle
-	s.cycle = cycle{steps: s.loopState.takeStepSliceFromFreeList()}
+	saved := s.cycle.replace(cycle{})
+	s.cycle.Steps = s.loopState.takeStepSliceFromFreeList()
 	defer func() {
-		s.loopState.returnStepSliceToFreeList(s.cycle.steps)
-		s.cycle = saved
+		s.loopState.returnStepSliceToFreeList(s.cycle.Steps)
+		s.cycle.replace(saved)
 	}()
 	err := run()
-	s.clientOut.discard(s.serverConn)
+	s.clientOut.Reset(s.serverConn)
 	if err != nil {
 		s.releaseServerWriteBuffer()
 	}
@@ -59,10 +59,9 @@ func (s *session) runInternalQueries(run func() error) error {
 // If a query aborts the client's transaction, the batch fails with that error, even if it has already run
 // (reportAbortedTxn). Otherwise a COMMIT would roll back without any error.
 func (s *session) queryBeforeBatch(run func() error) error {
-	saved := s.cycle
-	inClientTxn := cmp.Or(saved.readyStatus, s.txn.ServerStatus()) == wire.InTx
+	inClientTxn := cmp.Or(s.cycle.ReadyStatus, s.txn.ServerStatus()) == wire.InTx
 	// On a direct connection, a cancel does nothing once the statement has completed.
-	s.cycle = cycle{internal: true, ignoresCancel: saved.readyStatus == wire.InTx}
+	saved := s.cycle.replace(cycle{internal: true, ignoresCancel: s.cycle.ReadyStatus == wire.InTx})
 	if s.cycle.ignoresCancel {
 		s.awaitCancelRequests(s.serverConn)
 	}
@@ -71,15 +70,15 @@ func (s *session) queryBeforeBatch(run func() error) error {
 		s.queuePendingSettings(false)
 	}
 	err := run()
-	if c := &s.cycle; err == nil && inClientTxn && c.internalStatus == wire.Failed && !c.repeatsStatement {
-		if abortErr := newAbortedTxnError(c.errorResponse); saved.readyStatus == 0 {
+	if c := &s.cycle; err == nil && inClientTxn && c.InternalStatus == wire.Failed && !c.repeatsStatement {
+		if abortErr := newAbortedTxnError(c.ErrorResponse); saved.ReadyStatus == 0 {
 			err = abortErr
 		} else {
 			s.txn.Abort(abortErr)
 		}
 	}
 	saved.fatalErr = s.cycle.fatalErr
-	s.cycle = saved
+	s.cycle.replace(saved)
 	if err != nil {
 		s.releaseServerWriteBuffer()
 		return err
@@ -96,7 +95,7 @@ func (s *session) queryAfterBatch(run func() error) error {
 	if !errors.As(err, &lost) {
 		return err
 	}
-	s.clientOut.discard(s.serverConn)
+	s.clientOut.Reset(s.serverConn)
 	if hadState := s.discardLostConn(); !hadState && !lost.endsSession { // no session state is known to be lost
 		return nil
 	}
@@ -122,7 +121,7 @@ func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 		s.ensureServerWriteBuffer()
 		queue()
 		err := s.awaitInternalResponses()
-		status = s.cycle.internalStatus
+		status = s.cycle.InternalStatus
 		return err
 	})
 	return status, err
@@ -133,14 +132,14 @@ func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 func (s *session) queryValue(sql string) (string, error) {
 	c := &s.cycle
 	s.ensureServerWriteBuffer()
-	first := len(c.steps)
+	first := len(c.Steps)
 	s.queueQuery(sql)
-	for i := first; i < len(c.steps); i++ {
-		c.steps[i].result = resultText
+	for i := first; i < len(c.Steps); i++ {
+		c.Steps[i].Result = exchange.ResultText
 	}
-	c.text = ""
+	c.Text = ""
 	err := s.awaitInternalResponses()
-	return c.text, err
+	return c.Text, err
 }
 
 // queryLSN calls the function with the given OID and returns its result as an LSN, or 0 if the
@@ -150,17 +149,17 @@ func (s *session) queryLSN(oid uint32) (lsn.LSN, error) {
 	s.queueLSNCall(oid)
 	err := s.awaitInternalResponses()
 	s.cycle.lsnQueued = false
-	return s.cycle.lsn, err
+	return s.cycle.LSN, err
 }
 
 // awaitInternalResponses sends the queued internal messages and waits for all their responses. No
 // client message may be pending.
 func (s *session) awaitInternalResponses() error {
-	s.cycle.nextUnsent = len(s.cycle.steps)
-	ready := s.cycle.readyStatus
-	s.cycle.readyStatus = wire.Idle // a nonzero status keeps the relay loop from waiting for the ReadyForQuery of a client request
+	s.cycle.MarkQueued()
+	ready := s.cycle.ReadyStatus
+	s.cycle.ReadyStatus = wire.Idle // a nonzero status keeps the relay loop from waiting for the ReadyForQuery of a client request
 	err := s.relayUntilResponseEnds()
-	s.cycle.readyStatus = ready
+	s.cycle.ReadyStatus = ready
 	return err
 }
 
@@ -169,93 +168,27 @@ func (s *session) awaitInternalResponses() error {
 // tcop/postgres.c).
 func (s *session) queueQuery(sql string) {
 	if s.txn.ServerStatus() == wire.InTx {
-		s.queueExtendedQuery(sql)
+		s.cycle.ExtendedQuery(sql)
 	} else {
-		s.queueSimpleQuery(sql)
+		s.cycle.Query(sql, step{})
 	}
-}
-
-func (s *session) queueSimpleQuery(sql string) {
-	s.serverOut = wire.AppendQuery(s.serverOut, sql)
-	s.cycle.trackInternalMessage(step{typ: wire.Query})
-}
-
-// internalQueryName is the statement name and portal name that internal queries use.
-const internalQueryName = prepared.Prefix + "asking"
-
-// queueExtendedQuery queues an internal query that uses the extended protocol.
-func (s *session) queueExtendedQuery(sql string) {
-	s.queueQueryInPortal(internalQueryName, append([]byte(sql), 0, 0, 0), make([]byte, 6))
-}
-
-// queueQueryInPortal queues an internal query that runs in the given portal. If the portal has a name
-// that the client chose, it stays open afterwards. The statement and the portal for internal queries are
-// closed both before and after the query, because an earlier query that failed leaves them behind.
-func (s *session) queueQueryInPortal(portal string, parse, bind []byte) {
-	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, parse)
-	s.serverOut = append(wire.AppendBindHead(s.serverOut, []byte(portal), internalQueryName, len(bind)), bind...)
-	s.serverOut = wire.AppendExecute(s.serverOut, portal)
-	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-	s.serverOut = wire.AppendEmpty(s.serverOut, wire.Sync)
-	for _, typ := range [...]byte{wire.Close, wire.Close, wire.Parse, wire.Bind, wire.Execute, wire.Close, wire.Close, wire.Sync} {
-		s.cycle.trackInternalMessage(step{typ: typ, purpose: purposeInternalQuery})
-	}
-}
-
-// queueOpenPortal opens the portal for internal queries in the middle of a batch. Unlike queueQuery, it
-// sends no Sync, and the client gets any error, because the server then skips the rest of the batch.
-func (s *session) queueOpenPortal(sql string) {
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, append([]byte(sql), 0, 0, 0))
-	s.serverOut = append(wire.AppendBindHead(s.serverOut, []byte(internalQueryName), internalQueryName, 6), 0, 0, 0, 0, 0, 0)
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-	for _, typ := range [...]byte{wire.Close, wire.Parse, wire.Bind, wire.Close} {
-		s.cycle.trackInternalMessage(step{typ: typ})
-	}
-}
-
-// queueFetch fetches rows from the portal of queueOpenPortal, or all remaining rows if rows is 0.
-func (s *session) queueFetch(rows int, st step) {
-	s.serverOut = wire.AppendExecuteRows(s.serverOut, internalQueryName, uint32(rows))
-	st.typ = wire.Execute
-	s.cycle.trackInternalMessage(st)
-}
-
-func (s *session) queueClosePortal() {
-	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
-	s.cycle.trackInternalMessage(step{typ: wire.Close})
 }
 
 // sendSyncAndWait ends the queued internal messages with a Sync and waits for their responses.
 func (s *session) sendSyncAndWait() error {
-	s.queueSync()
+	s.cycle.Sync()
 	return s.awaitInternalResponses()
-}
-
-// queueSync queues an internal Sync message.
-func (s *session) queueSync() {
-	s.serverOut = wire.AppendEmpty(s.serverOut, wire.Sync)
-	s.cycle.trackInternalMessage(step{typ: wire.Sync})
 }
 
 // queueLSNCall queues a call of a function that returns an LSN, after the messages already queued.
 func (s *session) queueLSNCall(oid uint32) {
-	s.queueFunctionCall(oid, resultLSN)
-	s.cycle.lsnQueued, s.cycle.lsn = true, 0
+	s.cycle.Call(oid, exchange.ResultLSN)
+	s.cycle.lsnQueued, s.cycle.LSN = true, 0
 }
 
 // queueSnapshotCall queues a call of pg_current_snapshot, which shows which transactions have
 // finished on the server.
 func (s *session) queueSnapshotCall() {
-	s.queueFunctionCall(oidSnapshot, resultSnapshot)
-	s.cycle.snapshot = topology.Snapshot{}
-}
-
-func (s *session) queueFunctionCall(oid uint32, result resultKind) {
-	s.serverOut = wire.AppendFunctionCall(s.serverOut, oid)
-	s.cycle.trackInternalMessage(step{typ: wire.FunctionCall, result: result})
-	s.cycle.nextUnsent = len(s.cycle.steps)
+	s.cycle.Call(oidSnapshot, exchange.ResultSnapshot)
+	s.cycle.Snapshot = topology.Snapshot{}
 }

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -8,16 +9,8 @@ import (
 // A client can send any number of messages before its Sync. The proxy forwards such a batch in
 // parts, and limits how many of its messages it tracks.
 
-// maxPendingSteps limits the messages that await a response. Finding a statement by name searches
-// them, so the limit also bounds the time for each message.
-const maxPendingSteps = 4096
-
 // longBatchPeriod is how many bytes of a batch are forwarded between two calls of dropCompletedSteps.
 const longBatchPeriod = 1 << 20
-
-// hasTooManyPendingSteps reports whether the client's next message must wait for responses. The
-// server must then be sent a Flush, because it buffers short responses.
-func (c *cycle) hasTooManyPendingSteps() bool { return len(c.steps)-c.nextPending >= maxPendingSteps }
 
 // maxBatchStatementBytes limits the statements of one part of a batch. A Bind of a few bytes can make the
 // proxy queue a Parse of megabytes.
@@ -31,16 +24,11 @@ func (b *batch) mustBeCutBefore(typ byte) bool {
 // dropCompletedSteps adds the messages that have their responses to the statistics, and forgets them.
 func (s *session) dropCompletedSteps() {
 	c := &s.cycle
-	if c.hasFailedStep || c.responseHeld {
+	if c.HasFailed() || c.responseHeld {
 		return
 	}
-	all, done := c.steps, c.nextPending
-	c.steps = all[:done]
-	s.finishSteps()
+	c.DropAnswered(s.finishSteps)
 	s.requestStart = s.loop.Clock() // the time so far belongs to the dropped statements
-	c.steps = all[:copy(all, all[done:])]
-	clear(all[len(c.steps):])
-	c.nextPending, c.nextUnsent = 0, c.nextUnsent-done
 }
 
 // startsWithLongMessage reports whether the batch's first message has the given type and must be streamed,
@@ -85,8 +73,8 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 // A batch of several statements that are not all reads, such as SET LOCAL and a query, takes its transaction to
 // the leader. If it would have to wait there, each such statement is served alone.
 func (s *session) mustSplitFollowerTxnBatch(b *batch, typ byte, size int) bool {
-	steps := s.cycle.steps
-	if len(steps) == 0 || steps[len(steps)-1].typ != wire.Execute || s.txn.Status() != wire.InTx || !s.isTxnForFollower() {
+	steps := s.cycle.Steps
+	if len(steps) == 0 || steps[len(steps)-1].Type != wire.Execute || s.txn.Status() != wire.InTx || !s.isTxnForFollower() {
 		return false
 	}
 	endsTxn := s.serverConn != nil && (b.lastKind == route.Commit || b.lastKind == route.Rollback)
@@ -128,7 +116,7 @@ func (s *session) maySplitRequest(b *batch, readOnly bool) bool {
 // It returns false if they are too long, or do not arrive.
 func (s *session) bufferRestOfRequest(offset int) bool {
 	for {
-		typ, size, ok, err := s.parseClientHeader(s.clientIn.Bytes()[offset:])
+		typ, size, ok, err := exchange.ClientHeader(s.clientIn.Bytes()[offset:])
 		end := offset + max(size, wire.HeaderLen)
 		switch {
 		case err != nil || end > maxQueryLen:

@@ -20,13 +20,13 @@ func (s *session) beginScanningLongQuery(text []byte) {
 
 // scanLongQueryChunk scans the next piece of a Query that is too long to buffer. After the last
 // piece, it merges the Query's classification into that of the batch. The caller must update
-// cycle.clientBytesLeft first.
+// cycle.ClientBytesLeft first.
 func (s *session) scanLongQueryChunk(piece []byte) {
 	c := &s.cycle
 	if c.longQuery == nil {
 		return
 	}
-	if c.longQuery.Add(piece); c.clientBytesLeft == 0 {
+	if c.longQuery.Add(piece); c.ClientBytesLeft == 0 {
 		s.mergeClassIntoRunningBatch(c.longQuery.Class(), 1)
 		c.longQuery = nil
 	}

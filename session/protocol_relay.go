@@ -4,8 +4,8 @@ import (
 	"errors"
 	"io"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/reactor"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // Server messages are relayed in bulk. The proxy scans the message headers in the buffer and writes
@@ -29,17 +29,16 @@ func (e *connLostError) Error() string { return "server connection lost: " + e.c
 func (s *session) relayUntilResponseEnds() error {
 	c, server := &s.cycle, s.serverConn.Net
 	s.respondToProxyHandledMessages()
-	if !c.responseHeld && c.awaitingSync {
+	if !c.responseHeld && c.AwaitingSync {
 		if err := s.flushUnlessEarly(); err != nil { // the client may be waiting for this output
 			return err
 		}
 	}
 	for {
-		if out := s.sendableOutput(); len(out) > 0 && server.Writable() {
+		if out := s.cycle.Sendable(); len(out) > 0 && server.Writable() {
 			n, err := server.TryWrite(out)
-			c.sentToServer, c.sentBytes = c.sentToServer || n > 0, c.sentBytes+n
-			s.serverOut = s.serverOut[n:]
-			if len(s.serverOut) == 0 {
+			c.Wrote(n)
+			if len(s.cycle.Out) == 0 {
 				s.releaseServerWriteBuffer()
 			}
 			if err != nil && !server.Readable() {
@@ -54,14 +53,14 @@ func (s *session) relayUntilResponseEnds() error {
 				return err
 			}
 		}
-		if c.nextPending == len(c.steps) && (c.readyStatus != 0 || c.endsWithProxySync) && len(s.serverOut) == 0 {
-			if c.clientBytesLeft == 0 {
+		if !c.HasPending() && (c.ReadyStatus != 0 || c.EndsWithProxySync) && len(s.cycle.Out) == 0 {
+			if c.ClientBytesLeft == 0 {
 				return nil
 			}
 			s.padAbortedCopyData()
 			continue
 		}
-		if s.expectsClientInput() && len(s.serverOut) == 0 && (s.clientIn.Len() > 0 && !s.hasPartialMessage() || s.client.Readable()) {
+		if s.expectsClientInput() && len(s.cycle.Out) == 0 && (s.clientIn.Len() > 0 && !s.hasPartialMessage() || s.client.Readable()) {
 			if err := s.forwardClientInput(); err != nil {
 				return err
 			}
@@ -84,9 +83,9 @@ func (s *session) awaitIO() (err error) {
 	}
 	cause := reactor.Cause(0)
 	switch {
-	case len(s.sendableOutput()) > 0:
+	case len(s.cycle.Sendable()) > 0:
 		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: server, Write: true})
-	case len(s.serverOut) == 0 && s.expectsClientInput():
+	case len(s.cycle.Out) == 0 && s.expectsClientInput():
 		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: s.client})
 	default:
 		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server})
@@ -101,10 +100,10 @@ func (s *session) awaitIO() (err error) {
 // The server ignores that message (PostgresMain in tcop/postgres.c). The client's remaining bytes
 // are discarded when they arrive.
 func (s *session) padAbortedCopyData() {
-	n := min(s.cycle.clientBytesLeft, BufferSize)
+	n := min(s.cycle.ClientBytesLeft, BufferSize)
 	s.ensureServerWriteBuffer()
-	s.serverOut = append(s.serverOut, make([]byte, n)...)
-	s.cycle.clientBytesLeft -= n
+	s.cycle.Out = append(s.cycle.Out, make([]byte, n)...)
+	s.cycle.ClientBytesLeft -= n
 	s.clientBytesToSkip += n
 }
 
@@ -144,7 +143,7 @@ func (s *session) readServer() error {
 // and the buffer does not grow.
 func (s *session) growServerBuffer() error {
 	in := &s.serverConn.In
-	if s.clientOut.scanned > 0 && in.Len() >= maxHeldBytes {
+	if s.clientOut.Scanned > 0 && in.Len() >= maxHeldBytes {
 		s.cycle.responseHeld = false
 		return s.flushToClient()
 	}
@@ -159,13 +158,13 @@ func (s *session) growServerBuffer() error {
 // may still be retried, or while the proxy has work to do before it ends the response.
 func (s *session) flushResponseIfAllowed() error {
 	c := &s.cycle
-	if c.responseHeld && c.retrySQLState == "" && c.readyStatus != 0 && c.allClientResponsesReceived() {
+	if c.responseHeld && c.retrySQLState == "" && c.ReadyStatus != 0 && c.allClientResponsesReceived() {
 		c.responseHeld = false
 	}
-	if c.responseHeld || c.lsnQueued && c.readyStatus != 0 && c.nextPending < len(c.steps) {
+	if c.responseHeld || c.lsnQueued && c.ReadyStatus != 0 && c.HasPending() {
 		return nil // withhold the response: the batch may still be retried, or the commit's LSN is about to arrive
 	}
-	if c.readyStatus != 0 && (!c.readyForwarded || c.nextPending == len(c.steps)) {
+	if c.ReadyStatus != 0 && (!c.readyForwarded || !c.HasPending()) {
 		return nil // the end of the response is sent later, together with any session token
 	}
 	return s.flushUnlessEarly()
@@ -179,8 +178,8 @@ const serverSendBuffer = 8192
 // Any response would then reset the socket, and the part of the request that is still in it would be lost.
 func (s *session) flushUnlessEarly() error {
 	c := &s.cycle
-	if (c.awaitingSync || c.clientBytesLeft > 0) && !c.outputIsDue && !s.midMessage && c.serverBytesLeft == 0 {
-		if n := len(s.clientOut.bytes(s.serverConn)); n > 0 && n < serverSendBuffer {
+	if (c.AwaitingSync || c.ClientBytesLeft > 0) && !c.OutputIsDue && !s.midMessage && c.ServerBytesLeft == 0 {
+		if n := len(s.clientOut.Bytes(s.serverConn)); n > 0 && n < serverSendBuffer {
 			return nil
 		}
 	}
@@ -193,7 +192,7 @@ func (s *session) flushToClient() error {
 	if s.recordReportedCommit(); s.ackAfter != 0 {
 		s.waitUntilPeersDetectThisProxy()
 	}
-	data := s.clientOut.bytes(s.serverConn)
+	data := s.clientOut.Bytes(s.serverConn)
 	if s.capture != nil {
 		s.capture.write(data)
 		data = nil
@@ -203,47 +202,25 @@ func (s *session) flushToClient() error {
 	if len(data) > 0 {
 		s.midMessage = true
 		err = s.writeToClient(data)
-		s.midMessage = s.cycle.serverBytesLeft > 0
+		s.midMessage = s.cycle.ServerBytesLeft > 0
 	}
-	s.clientOut.reset(s.serverConn)
+	s.clientOut.Reset(s.serverConn)
 	return err
 }
 
 // expectsClientInput reports whether the client's next bytes belong to the request that is now
 // running.
 func (s *session) expectsClientInput() bool {
-	c := &s.cycle
-	return c.clientBytesLeft > 0 || c.input == inputCopy || c.awaitingSync && !s.mustDeferClientInput()
-}
-
-// mustDeferClientInput reports whether the client's next message must wait for pending
-// responses.
-func (s *session) mustDeferClientInput() bool {
-	c := &s.cycle
-	if c.hasTooManyPendingSteps() {
-		return true
-	}
-	if c.nextPending == len(c.steps) || c.input == inputSkip || s.clientIn.Len() == 0 {
-		return false
-	}
-	typ, _, ok, err := s.parseClientHeader(s.clientIn.Bytes())
-	return mustWaitForEarlierMessages(typ, ok, err)
-}
-
-// mustWaitForEarlierMessages reports whether the server must have the client's earlier messages before
-// the proxy handles the message with this header. The earlier messages may start a COPY that needs
-// this data. And they may commit, while an invalid message or a Terminate ends the session.
-func mustWaitForEarlierMessages(typ byte, ok bool, err error) bool {
-	return err != nil || ok && (isCopyMessage(typ) || typ == wire.Terminate)
+	return s.cycle.ExpectsClientInput(s.clientIn.Bytes())
 }
 
 // hasPartialMessage reports whether more of the client's next message must be read before it can be
 // processed.
 func (s *session) hasPartialMessage() bool {
-	if s.cycle.clientBytesLeft > 0 {
+	if s.cycle.ClientBytesLeft > 0 {
 		return false
 	}
-	_, _, ok, err := s.parseClientHeader(s.clientIn.Bytes())
+	_, _, ok, err := exchange.ClientHeader(s.clientIn.Bytes())
 	return err == nil && (!ok || s.clientIn.Len() < s.clientBytesNeeded())
 }
 
@@ -252,7 +229,7 @@ func (s *session) releaseServerWriteBuffer() {
 	if s.serverOutBuf != nil {
 		s.releaseBuffer(s.serverOutBuf)
 	}
-	s.serverOut, s.serverOutBuf = nil, nil
+	s.cycle.Out, s.serverOutBuf = nil, nil
 }
 
 // ensureServerWriteBuffer takes a buffer for output to the server from the event loop, unless the session
@@ -260,6 +237,6 @@ func (s *session) releaseServerWriteBuffer() {
 func (s *session) ensureServerWriteBuffer() {
 	if s.serverOutBuf == nil {
 		s.serverOutBuf = s.loop.Borrow()
-		s.serverOut = s.serverOutBuf[:0]
+		s.cycle.Out = s.serverOutBuf[:0]
 	}
 }

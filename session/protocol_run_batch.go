@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -43,8 +44,7 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	s.queueBatch(b, preQueries)
 	s.queueFollowUpQueries(b)
 	if !c.responseHeld {
-		s.clientIn.Consume(c.batchLen)
-		c.batchLen = 0
+		c.ConsumeBatch(&s.clientIn)
 	}
 	return s.relayUntilResponseEnds()
 }
@@ -120,21 +120,20 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		preQueries = append(preQueries, "BEGIN READ ONLY")
 	}
 	if s.queueUnsentMessages(s.serverConn, preQueries); c.inReadOnlyBlock {
-		s.queueFunctionCall(oidInsertLSN, resultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
-		s.queueSimpleQuery("COMMIT")
-		c.nextUnsent = len(c.steps)
+		s.cycle.Call(oidInsertLSN, exchange.ResultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
+		s.cycle.Query("COMMIT", step{})
+		c.MarkQueued()
 	}
-	if c.endsWithProxySync {
-		s.queueSync()
-		c.nextUnsent = len(c.steps)
+	if c.EndsWithProxySync {
+		s.cycle.Sync()
+		c.MarkQueued()
 	}
-	if c.outputIsDue = b.endsWithFlush; !b.complete {
-		if b.endsWithFlush || c.hasTooManyPendingSteps() {
-			s.serverOut = wire.AppendEmpty(s.serverOut, wire.Flush)
+	if c.OutputIsDue = b.endsWithFlush; !b.complete {
+		if b.endsWithFlush || c.IsFull() {
+			s.cycle.Flush()
 		}
 		c.mayCommit = s.onLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
-		s.clientIn.Consume(c.batchLen)
-		c.batchLen = 0
+		c.ConsumeBatch(&s.clientIn)
 	}
 }
 

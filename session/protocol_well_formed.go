@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"unicode/utf8"
 
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -13,16 +12,6 @@ import (
 // (pq_getmsgstring and pq_getmsgend in libpq/pqformat.c). Such a message has no effect, and does
 // not even drop the unnamed statement. A statement can fail with the same SQLSTATEs while it runs,
 // so the proxy checks the message itself to tell the two cases apart.
-
-// isMalformedMessageCode reports whether code is a SQLSTATE with which a server rejects a malformed
-// message.
-func isMalformedMessageCode(code string) bool {
-	switch code {
-	case sqlstate.ProtocolViolation, sqlstate.CharacterNotInRepertoire, sqlstate.UntranslatableCharacter:
-		return true
-	}
-	return false
-}
 
 // isWellFormedQuery reports whether the body of a Query is known to be correctly terminated and
 // validly encoded.

@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
@@ -79,8 +80,8 @@ func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class
 	if class.Kind == route.Empty || class.Kind == route.Own {
 		return
 	}
-	st.query = s.statsEntryForStatement(text, class, fingerprint)
-	cause := st.query.Cause
+	st.Query = s.statsEntryForStatement(text, class, fingerprint)
+	cause := st.Query.Cause
 	if b.cause == nil {
 		b.cause = cause
 	}
@@ -95,12 +96,12 @@ func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class
 // message as blocked.
 func (s *session) attachStatsEntryToBind(b *batch, st *step) {
 	names := s.db.CatalogOrBuiltin()
-	k := st.stmt.Classify(names)
+	k := st.Stmt.Classify(names)
 	class := &k.Class
 	if s.syntax.Encoding != route.EncodingASCIISafe { // that class is for the unmasked text
-		class = &s.readStatement(st.stmt, names).Class
+		class = &s.readStatement(st.Stmt, names).Class
 	}
-	s.attachStatsEntryOrBlock(b, st, st.stmt.SQL(), class, st.stmt.Fingerprint(k))
+	s.attachStatsEntryOrBlock(b, st, st.Stmt.SQL(), class, st.Stmt.Fingerprint(k))
 }
 
 // countsAsWrite reports whether the statistics should count a batch as a write. It is called only
@@ -150,65 +151,41 @@ func (s *session) statsEntryForUnparsableSQL() *querystats.Entry {
 // recordFailedStep records that the server has answered the oldest pending message of the request
 // with the ErrorResponse msg. Only the first failure is recorded.
 func (c *cycle) recordFailedStep(msg []byte) {
-	if c.hasFailedStep {
+	if !c.MarkFailed() {
 		return
 	}
 	code := wire.Field(msg, 'C')
-	c.hasFailedStep, c.failedStep, c.failedAfterSnapshot = true, c.nextPending, txn.FollowsSnapshot(string(code))
-	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || isMalformedMessageCode(string(code)) ||
+	c.failedAfterSnapshot = txn.FollowsSnapshot(string(code))
+	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || exchange.IsMalformedMessageCode(string(code)) ||
 		string(code) == sqlstate.InFailedTransaction || wire.Field(msg, 'P') != nil // an error with a position has ended the parsing
 }
 
 // mayBeUnchecked reports whether the statement of a failed request may have failed before the server
 // had looked up all its names. The statements that follow an error in a query string are skipped.
 func (c *cycle) mayBeUnchecked(e *querystats.Entry) bool {
-	return c.textRejected || !c.hasFailedStep || e.Reason == route.ReasonMultiple || e.Reason == route.ReasonUnreadable
-}
-
-// executedSteps returns the request's messages up to the last statement that the server has run or
-// tried to run. It also reports whether that statement failed.
-func (c *cycle) executedSteps() (steps []step, failed bool) {
-	startsStatement := func(st step) bool { return st.action != actionConsume && (st.typ == wire.Query || st.typ == wire.Bind) }
-	switch {
-	case !c.hasFailedStep && c.readyStatus != 0:
-		return c.steps, false
-	case !c.hasFailedStep: // the connection was lost, so only the first statement is likely to have started
-		return c.steps[:slices.IndexFunc(c.steps, startsStatement)+1], true
-	}
-	if at := &c.steps[c.failedStep]; at.typ == wire.Parse || at.typ == wire.Describe && at.targetType == 'S' {
-		next := slices.IndexFunc(c.steps[c.failedStep:], startsStatement)
-		if next < 0 || c.steps[c.failedStep+next].stmt != at.stmt {
-			return c.steps[:c.failedStep], false
-		}
-		return c.steps[:c.failedStep+next+1], true
-	}
-	last := c.failedStep
-	for last >= 0 && !startsStatement(c.steps[last]) {
-		last--
-	}
-	return c.steps[:last+1], true
+	return c.textRejected || !c.HasFailed() || e.Reason == route.ReasonMultiple || e.Reason == route.ReasonUnreadable
 }
 
 // recordQueryStats adds the statements of the finished request to the per-statement statistics, and
 // logs them if the request was slow.
 func (s *session) recordQueryStats() {
 	c, table := &s.cycle, &s.loopState.counts.queries
-	steps, failed := c.steps, false
-	if c.sentToServer {
-		steps, failed = c.executedSteps()
-	} else if c.nextPending < len(c.steps) || c.class.Reason != route.ReasonTransaction && c.class.Reason != route.ReasonSavepoint {
+	steps, failed := c.Steps, false
+	if c.SentToServer {
+		steps, failed = c.Executed()
+	} else if c.HasPending() || c.class.Reason != route.ReasonTransaction && c.class.Reason != route.ReasonSavepoint {
 		steps = nil // the proxy has refused the request
 	}
 	count := 0
 	for i := range steps {
-		if steps[i].query != nil {
+		if steps[i].Query != nil {
 			count++
 		}
 	}
 	took := s.loop.Clock() - s.requestStart
 	var logged []*querystats.Entry
-	for i := range c.steps {
-		e := c.steps[i].query
+	for i := range c.Steps {
+		e := c.Steps[i].Query
 		if e == nil {
 			continue
 		}
@@ -220,7 +197,7 @@ func (s *session) recordQueryStats() {
 			table.Discard(e)
 			e = s.statsEntryForUnparsableSQL()
 		}
-		e = s.recordQuery(e, took/time.Duration(count), c.sentToServer)
+		e = s.recordQuery(e, took/time.Duration(count), c.SentToServer)
 		if isFailed {
 			e.Errors++
 		}
@@ -260,8 +237,8 @@ func (s *session) recordQuery(e *querystats.Entry, took time.Duration, onServer 
 // appendStatsEntries appends the statistics entry of each statement in the current request to the
 // given list.
 func (c *cycle) appendStatsEntries(list []*querystats.Entry) []*querystats.Entry {
-	for i := range c.steps {
-		if e := c.steps[i].query; e != nil {
+	for i := range c.Steps {
+		if e := c.Steps[i].Query; e != nil {
 			list = append(list, e)
 		}
 	}

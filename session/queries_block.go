@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -62,13 +63,13 @@ func (s *session) markIfStatementBlocked(st *step, text []byte, class *route.Cla
 		return false
 	}
 	blocked := s.srv.isBlocked(fingerprint) && isBlockable(class)
-	if !blocked && class.Multi && st.typ == wire.Query {
+	if !blocked && class.Multi && st.Type == wire.Query {
 		fingerprint, blocked = s.findBlockedStatement(s.syntax.Masked(text))
 	}
 	if !blocked {
 		return false
 	}
-	st.form = formBlocked
+	st.Form = exchange.FormBlocked
 	if s.cycle.blocked == route.Unparsable { // the server skips everything after the first error
 		s.cycle.blocked = fingerprint
 	}
@@ -97,13 +98,13 @@ func isBlockable(class *route.Class) bool {
 // queueFailureForBlockedStatement replaces a blocked Query or Bind message with a message that is certain to fail
 // on the server, and queues the replacement.
 func (s *session) queueFailureForBlockedStatement(st *step, msg []byte) {
-	if st.typ == wire.Query {
-		s.serverOut = wire.AppendQuery(s.serverOut, "statement blocked by lsnproxy") // deliberately invalid SQL, so that the server reports an error
+	if st.Type == wire.Query {
+		s.cycle.Out = wire.AppendQuery(s.cycle.Out, "statement blocked by lsnproxy") // deliberately invalid SQL, so that the server reports an error
 		return
 	}
 	portal, rest, _ := wire.CString(wire.Body(msg))
 	_, rest, _ = wire.CString(rest)
-	s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, prepared.MissingName, len(rest)), rest...)
+	s.cycle.Out = append(wire.AppendBindHead(s.cycle.Out, portal, prepared.MissingName, len(rest)), rest...)
 }
 
 func blockedError(f route.Fingerprint) *wire.Error {

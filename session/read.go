@@ -183,7 +183,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	default:
 		return false
 	}
-	s.clientOut.discard(s.serverConn)
+	s.clientOut.Reset(s.serverConn)
 	s.discardConn()
 	s.releaseServerWriteBuffer()
 	c.resetForRetry()
@@ -198,8 +198,8 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c := &s.cycle
 	s.loopState.counts.retriesBySQLState[slices.Index(followerRefusalCodes[:], c.retrySQLState)]++
 	conflict := isRecoveryConflict(c.retrySQLState)
-	s.clientOut.discard(s.serverConn)
-	if c.readyStatus == wire.Idle && (!c.inReadOnlyBlock || c.internalStatus == wire.Idle) {
+	s.clientOut.Reset(s.serverConn)
+	if c.ReadyStatus == wire.Idle && (!c.inReadOnlyBlock || c.InternalStatus == wire.Idle) {
 		s.releaseConn()
 	} else { // the batch left a transaction open
 		s.discardConn()

@@ -20,8 +20,8 @@ func isRecoveryConflict(code string) bool {
 // conflict.
 func (s *session) recordRecoveryConflict() {
 	s.readConflicted = true
-	for i := range s.cycle.steps {
-		if st := s.cycle.steps[i].stmt; st != nil {
+	for i := range s.cycle.Steps {
+		if st := s.cycle.Steps[i].Stmt; st != nil {
 			st.HadConflict.Store(true)
 		}
 	}
@@ -29,8 +29,8 @@ func (s *session) recordRecoveryConflict() {
 
 // hadRecoveryConflict reports whether a follower has cancelled one of the batch's statements before.
 func (s *session) hadRecoveryConflict() bool {
-	for i := range s.cycle.steps {
-		if st := s.cycle.steps[i].stmt; st != nil && st.HadConflict.Load() {
+	for i := range s.cycle.Steps {
+		if st := s.cycle.Steps[i].Stmt; st != nil && st.HadConflict.Load() {
 			return true
 		}
 	}

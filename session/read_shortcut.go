@@ -168,7 +168,7 @@ func (s *session) sendShortcutRequest() bool {
 	data := request.bytesForServer(&s.clientIn)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
 		s.ensureServerWriteBuffer()
-		s.serverOut = append(s.serverOut, data[n:]...)
+		s.cycle.Out = append(s.cycle.Out, data[n:]...)
 	}
 	return s.expectShortcutResponse()
 }
@@ -176,7 +176,7 @@ func (s *session) sendShortcutRequest() bool {
 // expectShortcutResponse makes the event loop wait for the response to a fast-path read. It returns
 // false if the read must continue on the general path, in a task.
 func (s *session) expectShortcutResponse() bool {
-	if s.shortcut.stage != stageSent || len(s.serverOut) > 0 || s.cancelledOrHungUp() {
+	if s.shortcut.stage != stageSent || len(s.cycle.Out) > 0 || s.cancelledOrHungUp() {
 		return false
 	}
 	s.serverConn.Net.Expect(s)
@@ -202,7 +202,7 @@ func (s *session) forwardShortcutResponse() bool {
 	}
 	n, _ = s.client.TryWrite(response) // an error is ignored here, because the task's write will get it again
 	s.traffic.Sent += uint64(n)
-	s.clientOut.copied = append(s.clientOut.copied, response[n:]...)
+	s.clientOut.AppendUnsent(response[n:])
 	c.In.Consume(len(response))
 	s.finishShortcut()
 	if n < len(response) {

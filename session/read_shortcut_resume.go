@@ -58,16 +58,16 @@ func (s *session) finishReadOnGeneralPath(b *batch) (err error) {
 }
 
 // relayResponseToSentRead relays the response to a read that the event loop has already begun to send to the
-// server. Any unsent bytes of the read are in s.serverOut.
+// server. Any unsent bytes of the read are in s.cycle.Out.
 func (s *session) relayResponseToSentRead() error {
 	c := &s.cycle
-	c.retryable, c.responseHeld, c.sentToServer = true, true, true
-	unsent, buf := s.serverOut, s.serverOutBuf
-	s.serverOut, s.serverOutBuf = nil, nil
+	c.retryable, c.responseHeld, c.SentToServer = true, true, true
+	unsent, buf := s.cycle.Out, s.serverOutBuf
+	s.cycle.Out, s.serverOutBuf = nil, nil
 	s.ensureServerWriteBuffer()
 	s.queueUnsentMessages(s.serverConn, nil) // called only to record which responses to expect; the queued bytes are dropped
 	s.releaseServerWriteBuffer()
-	s.serverOut, s.serverOutBuf = unsent, buf
+	s.cycle.Out, s.serverOutBuf = unsent, buf
 	if err := s.scanServerMessages(); err != nil {
 		return err
 	}

@@ -56,7 +56,7 @@ const discardResponseTimeout = 50 * time.Millisecond
 // commit, and releases the connection. If the response is slow or unusual, it cancels the query and
 // discards the connection.
 func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
-	if len(s.serverOut) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
+	if len(s.cycle.Out) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
 		s.cancelInBackground(s.serverConn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()

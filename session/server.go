@@ -163,7 +163,7 @@ type loopState struct {
 	counts            loopCounts
 	handOversInFlight int                // sessions being handed over to the new process
 	freeRequestStates []*requestState    // free list of request states
-	freeStepSlices    [][]step           // free list of slices for cycle.steps
+	freeStepSlices    [][]step           // free list of slices for cycle.Steps
 	stmtNames         prepared.NameCache // interned statement names
 	connSpecs         connSpecCache
 	speculationBudget readplan.SpeculationBudget

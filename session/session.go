@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -74,11 +75,10 @@ func (a *runState) waker() reactor.Waker {
 
 // ioBuffers holds the data in transit between the client and the server.
 type ioBuffers struct {
-	clientIn          wire.Buffer       // input from the client
-	clientBytesToSkip int               // remaining bytes of a client message that is being discarded
-	serverOut         []byte            // pending output to the server
-	serverOutBuf      []byte            // the buffer that backs serverOut, to be returned to the loop
-	clientOut         clientWriteBuffer // pending output to the client
+	clientIn          wire.Buffer           // input from the client
+	clientBytesToSkip int                   // remaining bytes of a client message that is being discarded
+	serverOutBuf      []byte                // the buffer that backs cycle.Out, to be returned to the loop
+	clientOut         exchange.ClientOutput // pending output to the client
 
 	midMessage      bool // the client may have received only part of the last message (session_panic.go)
 	discardedOutput int  // bytes of output that were dropped because the client is gone (cancel_hangup.go)
@@ -287,7 +287,7 @@ func (s *session) releaseConn() {
 	// the server
 	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || c.Unfit || s.pendingSettings != nil || c.Statements.Own != nil || c.Statements.Placeholder != ""
 	s.pendingSettings = nil
-	s.clientOut.detach(c)
+	s.clientOut.Detach(c)
 	s.releaseBuffer(c.In.Detach())
 	if mustDiscard {
 		g.Destroy(c)
@@ -303,7 +303,7 @@ func (s *session) discardConn() {
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
 	s.clearUnclassifiedStatements()
 	s.forgetExportedSnapshots()
-	s.clientOut.detach(c)
+	s.clientOut.Detach(c)
 	s.releaseBuffer(c.In.Detach())
 	g.Abandon(c, cancelAfter)
 }
@@ -314,7 +314,7 @@ func (s *session) discardConn() {
 func (s *session) handleIdleServerInput() error {
 	s.cycle.reset()
 	var err error
-	for err == nil && (s.serverConn.Net.Readable() || s.cycle.serverBytesLeft > 0) { // a partly forwarded message must be completed first
+	for err == nil && (s.serverConn.Net.Readable() || s.cycle.ServerBytesLeft > 0) { // a partly forwarded message must be completed first
 		if !s.serverConn.Net.Readable() {
 			if err = s.awaitIO(); err != nil {
 				return err
@@ -328,7 +328,7 @@ func (s *session) handleIdleServerInput() error {
 	if !errors.As(err, &lost) {
 		return err
 	}
-	if s.cycle.serverBytesLeft > 0 {
+	if s.cycle.ServerBytesLeft > 0 {
 		return errSessionEnded
 	}
 	return s.handleIdleConnLoss(lost)

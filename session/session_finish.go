@@ -27,10 +27,10 @@ import (
 // releases the connection.
 func (s *session) finishBatch(b *batch, err error) error {
 	c := &s.cycle
-	if c.endsWithProxySync {
-		c.readyStatus = c.internalStatus
+	if c.EndsWithProxySync {
+		c.ReadyStatus = c.InternalStatus
 	}
-	if c.inReadOnlyBlock && c.internalStatus != wire.Idle && s.serverConn != nil {
+	if c.inReadOnlyBlock && c.InternalStatus != wire.Idle && s.serverConn != nil {
 		s.serverConn.Unfit = true
 	}
 	if err == nil {
@@ -47,13 +47,13 @@ func (s *session) finishBatch(b *batch, err error) error {
 		}
 		return newTxnInStatementModeError()
 	}
-	if s.txn.ServerStatus() == wire.Failed && c.readyStatus == wire.Failed && c.failedWithoutEffect() {
+	if s.txn.ServerStatus() == wire.Failed && c.ReadyStatus == wire.Failed && c.failedWithoutEffect() {
 		c.class.Pin = route.PinNone // the failed transaction refused the batch's first statement
 	}
 	if s.onLeader && s.batchEndedTxn() {
 		s.txn.RecordChainOnLeader()
 	}
-	s.txn.FinishBatch(c.readyStatus, c.failed)
+	s.txn.FinishBatch(c.ReadyStatus, c.failed)
 	if !s.txn.IsOnServer() {
 		s.portalPurposes = nil // portals end with their transaction
 		s.forgetExportedSnapshots()
@@ -66,7 +66,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 		s.cancelOrTerminateTargetClient()
 		s.detectTerminatedBackends()
 	}
-	if !c.readyForwarded && !c.endsWithProxySync {
+	if !c.readyForwarded && !c.EndsWithProxySync {
 		s.reportAbortedTxn()
 		s.writeTokenAndReadyForQuery()
 	}
@@ -82,8 +82,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 // updateTokenAndSettings updates the session after a batch: first its token, then its settings.
 func (s *session) updateTokenAndSettings() error {
 	c := &s.cycle
-	s.clientIn.Consume(c.batchLen)
-	c.batchLen = 0
+	c.ConsumeBatch(&s.clientIn)
 	if err := s.updateToken(); err != nil {
 		return err
 	}
@@ -95,7 +94,7 @@ func (s *session) updateTokenAndSettings() error {
 	if err := s.restoreStartupDefaults(); err != nil {
 		return err
 	}
-	if c.readyStatus == wire.InTx && s.checksMarkerInTxn() {
+	if c.ReadyStatus == wire.InTx && s.checksMarkerInTxn() {
 		if err := s.detectDeallocateAll(s.queryBeforeBatch); err != nil {
 			return err
 		}
@@ -115,7 +114,7 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	switch {
 	case isLost && errors.Is(lost.cause, errCommitUnconfirmed):
 		return true, s.handleConnLossDuringBatch(lost)
-	case isLost && s.cycle.readyStatus == wire.Idle && s.pins == route.PinNone && !s.mayChangeSettings():
+	case isLost && s.cycle.ReadyStatus == wire.Idle && s.pins == route.PinNone && !s.mayChangeSettings():
 		s.handleConnLossInFollowUpQuery() // the client's response is complete; only a query that the proxy had appended was lost
 		return false, nil
 	case isLost && s.cycle.readyForwarded:
@@ -137,9 +136,9 @@ func (s *session) writeTokenAndReadyForQuery() {
 	if s.tokenState.IsTokenReportDue() && s.reportsTokens() && !s.cycle.class.Listen {
 		var text [64]byte
 		token := string(s.srv.board.View().Token(s.tokenState.TakeTokenReport()).Append(text[:0]))
-		s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
+		s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
 	}
-	s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
+	s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
 }
 
 // updateToken advances the session's token to cover what the batch wrote or read.
@@ -149,16 +148,16 @@ func (s *session) updateToken() error {
 		return nil
 	}
 	node := s.serverConn.Node
-	if s.onLeader && c.snapshot.Xmax != 0 {
-		s.srv.leaderSnapshot.store(c.snapshot, s.epoch)
+	if s.onLeader && c.Snapshot.Xmax != 0 {
+		s.srv.leaderSnapshot.store(c.Snapshot, s.epoch)
 	}
-	if c.commit != noCommit && c.readyStatus != wire.Idle {
+	if c.commit != noCommit && c.ReadyStatus != wire.Idle {
 		s.finishChainedCommit()
 		return nil
 	}
 	c.commit = noCommit // cleared because the rest of this function records the commit
-	if !s.onLeader || c.readyStatus != wire.Idle || !c.mayCommit {
-		if s.tracksReads && (!s.onLeader || c.readyStatus == wire.Idle && c.class.Reason != route.ReasonSetting) {
+	if !s.onLeader || c.ReadyStatus != wire.Idle || !c.mayCommit {
+		if s.tracksReads && (!s.onLeader || c.ReadyStatus == wire.Idle && c.class.Reason != route.ReasonSetting) {
 			s.recordRead(node)
 		}
 		return nil
@@ -168,7 +167,7 @@ func (s *session) updateToken() error {
 		return nil
 	}
 	s.loopState.counts.commitLSNQueries++
-	at := c.lsn
+	at := c.LSN
 	if !c.lsnQueued {
 		var err error
 		if at, err = s.queryLSN(oidInsertLSN); err != nil {
@@ -206,7 +205,7 @@ func (s *session) recordRead(node int) {
 		s.tokenState.RecordRead(node, s.srv.board.View().TimelineOf(node), now)
 		return
 	}
-	s.recordFollowerRead(node, now, s.cycle.snapshot.Xmax)
+	s.recordFollowerRead(node, now, s.cycle.Snapshot.Xmax)
 }
 
 // recordFollowerRead records that the session has just read from a follower. The argument xmax

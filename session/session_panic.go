@@ -63,7 +63,7 @@ func (s *session) atMessageBoundary() bool {
 	case s.dedicatedTask: // replication and console sessions write directly, so midMessage is not maintained
 		return s.task == nil && s.serverConn == nil
 	case s.onShortcut():
-		return len(s.clientOut.copied) == 0 // clientOut.copied holds any part of the response that did not fit in the socket
+		return !s.clientOut.HasCopy() // it holds any part of the response that did not fit in the socket
 	}
 	return !s.midMessage
 }

@@ -77,12 +77,12 @@ func (s *session) releaseRequestStateIfIdle() {
 	if rs == nil {
 		return
 	}
-	rs.clientOut.shrink()
+	rs.clientOut.Shrink()
 	rs.cycle.releaseBuffers(s.loopState)
 	if !s.ended && (s.serverConn != nil || s.txn.IsOpen() || rs.hasPendingData()) {
 		return
 	}
-	*rs = requestState{ioBuffers: ioBuffers{clientOut: clientWriteBuffer{copied: rs.clientOut.copied[:0]}}}
+	*rs = requestState{ioBuffers: ioBuffers{clientOut: rs.clientOut.Emptied()}}
 	s.releaseRequestState()
 }
 
@@ -98,5 +98,5 @@ func (s *session) releaseRequestState() {
 // hasPendingData reports whether the request state holds buffered input or output, unsent parameter
 // changes, or buffered cursor rows.
 func (rs *requestState) hasPendingData() bool {
-	return rs.clientIn.Attached() || rs.clientBytesToSkip > 0 || rs.serverOutBuf != nil || len(rs.clientOut.copied) > 0 || rs.deferred.hasAny() || len(rs.cursors) > 0
+	return rs.clientIn.Attached() || rs.clientBytesToSkip > 0 || rs.serverOutBuf != nil || rs.clientOut.HasCopy() || rs.deferred.hasAny() || len(rs.cursors) > 0
 }

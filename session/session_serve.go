@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -14,8 +15,8 @@ import (
 
 // serveNextBatch reads one batch from the client and serves it.
 func (s *session) serveNextBatch() error {
-	if s.cycle.steps == nil {
-		s.cycle.steps = s.loopState.takeStepSliceFromFreeList()
+	if s.cycle.Steps == nil {
+		s.cycle.Steps = s.loopState.takeStepSliceFromFreeList()
 	}
 	s.cycle.reset()
 	defer s.cleanUpAfterBatch()
@@ -27,11 +28,11 @@ func (s *session) serveNextBatch() error {
 		s.resetAndReleaseConn()
 		return err
 	}
-	if len(s.cycle.steps) == 0 && !b.complete && b.size > 0 { // the input held only messages that are ignored
+	if len(s.cycle.Steps) == 0 && !b.complete && b.size > 0 { // the input held only messages that are ignored
 		s.clientIn.Consume(b.size)
 		return nil
 	}
-	s.cycle.class, s.cycle.batchLen, s.cycle.awaitingSync = b.class, b.size, !b.complete
+	s.cycle.class, s.cycle.BatchLen, s.cycle.AwaitingSync = b.class, b.size, !b.complete
 	served := s.onShortcut()
 	if served {
 		err = s.finishReadOnGeneralPath(&b)
@@ -176,7 +177,7 @@ func (s *session) checkTxnCanContinue(b *batch) error {
 func (s *session) needsNoServer(b *batch) bool {
 	// A batch that has a Parse but no Sync yet shares a transaction with the messages that follow,
 	// so it needs a server. A Close in front of a long message must not be answered early (flushUnlessEarly).
-	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0 && (b.endsWithFlush || s.cycle.hasTooManyPendingSteps()))
+	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0 && (b.endsWithFlush || s.cycle.IsFull()))
 }
 
 // onlyPreparesOrDescribes reports whether the batch only prepares or describes statements, so that its
@@ -194,19 +195,19 @@ func (s *session) mayRunOnFollower(b *batch) bool {
 // respondWithoutServer responds to a batch that needs no server, such as a lone Sync or a Close of
 // statements.
 func (s *session) respondWithoutServer() error {
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
-		st.action = actionRespond
-		if st.typ == wire.Sync {
-			s.cycle.readyStatus = s.txn.Status()
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
+		st.Action = exchange.ActionRespond
+		if st.Type == wire.Sync {
+			s.cycle.ReadyStatus = s.txn.Status()
 		}
 	}
-	if s.cycle.readyStatus != 0 {
-		s.cycle.steps = s.cycle.steps[:len(s.cycle.steps)-1]
+	if s.cycle.ReadyStatus != 0 {
+		s.cycle.Steps = s.cycle.Steps[:len(s.cycle.Steps)-1]
 	}
-	s.clientIn.Consume(s.cycle.batchLen)
+	s.clientIn.Consume(s.cycle.BatchLen)
 	s.respondToProxyHandledMessages()
-	if s.cycle.readyStatus != 0 {
+	if s.cycle.ReadyStatus != 0 {
 		return s.sendReadyForQuery()
 	}
 	return s.flushToClient()
@@ -253,7 +254,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 			onFollower = s.describeFollowerBatch(b, entry)
 		}
 	}
-	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
+	s.cycle.EndsWithProxySync, s.cycle.forwardParams, s.cycle.AwaitingSync = partial, partial, !b.complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
 	if !s.txn.IsOpen() && (s.onLeader || s.readOnly) {
 		if err := s.syncSettingsOnHeldConn(b); err != nil {
@@ -268,7 +269,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	if err == nil {
 		err = s.recordFollowerBatch(&onFollower)
 	}
-	if s.cycle.endsWithProxySync && s.cycle.failed && err == nil {
+	if s.cycle.EndsWithProxySync && s.cycle.failed && err == nil {
 		var done bool
 		if done, err = s.discardRestOfBatch(); done {
 			err = s.sendReadyForQuery()
@@ -326,7 +327,7 @@ func (s *session) serveWrite(b *batch) error {
 		if !isSettingsSyncError(err) && !lost || s.cancelled || attempt == maxLeaderAttempts {
 			return s.finishBatch(b, err)
 		}
-		s.clientOut.discard(s.serverConn)
+		s.clientOut.Reset(s.serverConn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 		s.cycle.resetsConn = false

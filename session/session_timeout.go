@@ -194,7 +194,7 @@ func (s *session) endIdleSession(e *wire.Error) {
 		s.close(e)
 		return
 	}
-	if s.cycle.serverBytesLeft == 0 { // an error cannot be sent in the middle of another message
+	if s.cycle.ServerBytesLeft == 0 { // an error cannot be sent in the middle of another message
 		_, _ = s.client.TryWrite(e.Append(nil))
 	}
 	s.readingClient = false

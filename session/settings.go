@@ -11,6 +11,7 @@ import (
 	"unique"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
@@ -189,9 +190,8 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 	if !s.onLeader {
 		sql = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; " + sql
 	}
-	s.serverOut = wire.AppendQuery(s.serverOut, sql)
-	s.cycle.trackInternalMessage(step{typ: wire.Query, purpose: purposeReadSettings, result: resultSettings})
-	s.cycle.nextUnsent = len(s.cycle.steps)
+	s.cycle.Query(sql, step{Purpose: exchange.PurposeReadSettings, Result: exchange.ResultSettings})
+	s.cycle.MarkQueued()
 }
 
 // refreshSettings updates the session's settings after a batch, querying the server if necessary.
@@ -201,33 +201,33 @@ func (s *session) refreshSettings() error {
 	sets := s.settingsToQueryNow(c.class.Sets)
 	s.dirtySettings = route.Union(s.dirtySettings, sets)
 	switch changed := sets != "" || s.txnSettings != settingsUnchanged; {
-	case c.readyStatus == wire.Idle:
+	case c.ReadyStatus == wire.Idle:
 		s.txnSettings = settingsUnchanged
 	case changed && c.sawCommit:
 		s.txnSettings = settingsCommitted
 	case changed:
 		s.txnSettings = max(s.txnSettings, settingsChanged)
 	}
-	if c.readyStatus != wire.Idle || s.dirtySettings == "" && !c.paramReported {
+	if c.ReadyStatus != wire.Idle || s.dirtySettings == "" && !c.paramReported {
 		return nil
 	}
 	if s.isFailedSet() {
-		c.settingsRow, s.dirtySettings = nil, ""
+		c.SettingsRow, s.dirtySettings = nil, ""
 	}
 	if c.class.Reset == route.ResetNone && s.dirtySettings != "" && areSettingsTooLarge(s.settings) {
 		s.setPinReasons(s.pins | route.PinSetting)
-		c.settingsRow, s.dirtySettings = nil, ""
+		c.SettingsRow, s.dirtySettings = nil, ""
 	}
 	if c.failed && c.stmtCompleted { // discard the result of the settings query, which assumed that the SET would succeed
-		c.settingsRow = nil
+		c.SettingsRow = nil
 	}
 	for attempt := 0; ; attempt++ {
 		reset, names := s.resetSettingsPredicate(), s.settingsNeedingQuery(s.dirtySettings)
 		names = slices.DeleteFunc(names, reset)
-		if attempt < 2 && slices.Contains(names, readOnlySetting) && !bytes.Contains(c.settingsRow, []byte(" "+readOnlySetting)) {
-			c.settingsRow = nil // that query was sent before the server reported a reload
+		if attempt < 2 && slices.Contains(names, readOnlySetting) && !bytes.Contains(c.SettingsRow, []byte(" "+readOnlySetting)) {
+			c.SettingsRow = nil // that query was sent before the server reported a reload
 		}
-		if len(names) == 0 || c.settingsRow != nil {
+		if len(names) == 0 || c.SettingsRow != nil {
 			s.storeQueriedSettings(reset)
 			return nil
 		}
@@ -287,7 +287,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	needsResync := false
 	queried := make(map[string]bool)
 	resets := route.HasSetting(s.dirtySettings, route.AllSettings)
-	for field := range strings.FieldsSeq(string(s.cycle.settingsRow)) {
+	for field := range strings.FieldsSeq(string(s.cycle.SettingsRow)) {
 		name, value, isSet := setting.ParseValueField(field)
 		queried[name] = true
 		if reset(name) || resets && value == "" && s.settings.Brought[name] != "" { // RESET leaves a custom setting as an empty string

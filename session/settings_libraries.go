@@ -25,7 +25,7 @@ func (s *session) loadExtensionLibraries() error {
 		return nil
 	}
 	s.serverConn.LibrariesOf = catalog.ID()
-	return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.queueExtendedQuery(loadLibrariesQuery) }) })
+	return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.cycle.ExtendedQuery(loadLibrariesQuery) }) })
 }
 
 // catalogWithMissingLibraries returns the database's catalog if the batch may read settings that its libraries define,

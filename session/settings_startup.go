@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -242,7 +243,7 @@ func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, e
 			}
 			switch msg := in.Bytes()[:size]; typ {
 			case wire.DataRow:
-				value = string(firstColumn(msg))
+				value = string(exchange.FirstColumn(msg))
 			case wire.ErrorResponse:
 				value = ""
 			case wire.ReadyForQuery:

@@ -29,12 +29,12 @@ func (s *session) checkIfBatchUsesStartupDefaults() {
 	}
 	var texts [][]byte
 	var scan textScan
-	for i := range s.cycle.steps {
-		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && st.size > 0 && st.off+st.size <= s.clientIn.Len():
-			texts = append(texts, wire.Body(s.clientIn.Bytes()[st.off:st.off+st.size]))
-		case st.typ == wire.Bind && st.stmt != nil:
-			text, ok := scan.next(st.stmt)
+	for i := range s.cycle.Steps {
+		switch st := &s.cycle.Steps[i]; {
+		case st.Type == wire.Query && st.Size > 0 && st.Off+st.Size <= s.clientIn.Len():
+			texts = append(texts, wire.Body(s.clientIn.Bytes()[st.Off:st.Off+st.Size]))
+		case st.Type == wire.Bind && st.Stmt != nil:
+			text, ok := scan.next(st.Stmt)
 			if !ok && (class.Sets != "" || class.Reset != route.ResetNone) {
 				s.defaultsUse = setting.ReadsDefaults
 				return
@@ -70,7 +70,7 @@ func (s *session) restoreStartupDefaults() error {
 		// the session is idle.
 		s.dirtySettings = route.Union(s.dirtySettings, strings.Join(sortedKeys(s.settings.Brought), " "))
 	}
-	if c.readyStatus != wire.InTx {
+	if c.ReadyStatus != wire.InTx {
 		return nil
 	}
 	names, command := s.findResetSettings()
@@ -100,7 +100,7 @@ func (s *session) restoreStartupDefaults() error {
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
 		for _, sql := range commands {
-			s.queueExtendedQuery(sql)
+			s.cycle.ExtendedQuery(sql)
 		}
 	})
 	return err

@@ -66,8 +66,8 @@ func (s *session) applySettingsAlone(change *setting.Change) error {
 			if _, err := s.queryValue(sql); err != nil {
 				return err
 			}
-			if s.cycle.errorResponse != nil {
-				return wire.DecodeError(s.cycle.errorResponse)
+			if s.cycle.ErrorResponse != nil {
+				return wire.DecodeError(s.cycle.ErrorResponse)
 			}
 		}
 		return nil

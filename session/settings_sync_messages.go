@@ -4,31 +4,16 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// beginSettingsTxn holds the extended-protocol messages that begin the transaction in which a
-// session's settings are applied to a connection. If BEGIN fails, the server skips the following
+// beginSettingsTxn begins the transaction in which a session's settings are applied to a connection. It is sent
+// without a Sync. If BEGIN fails, the server skips the following
 // messages. If a later command fails, the client's statement finds the transaction aborted. So a
 // statement never runs with the wrong settings. The explicit isolation level overrides a stricter
 // default.
-var beginSettingsTxn = appendParseBindExecute(nil, "BEGIN ISOLATION LEVEL READ COMMITTED")
-
-// appendParseBindExecute appends Parse, Bind and Execute messages for sql, without a Sync.
-func appendParseBindExecute(b []byte, sql string) []byte {
-	b = wire.AppendParse(b, "", append([]byte(sql), 0, 0, 0))
-	b = append(wire.AppendBindHead(b, nil, "", 6), 0, 0, 0, 0, 0, 0)
-	return append(b, wire.Execute, 0, 0, 0, 9, 0, 0, 0, 0, 0)
-}
-
-// expectSettingsResponses tells the session to expect, and hide from the client, the responses to the
-// Parse, Bind and Execute of one command that applies its settings.
-func (s *session) expectSettingsResponses() {
-	s.cycle.trackInternalMessage(step{typ: wire.Parse, purpose: purposeSyncSettings, setsUnnamed: true, unnamedID: backend.Unknown})
-	s.cycle.trackInternalMessage(step{typ: wire.Bind, purpose: purposeSyncSettings})
-	s.cycle.trackInternalMessage(step{typ: wire.Execute, purpose: purposeSyncSettings})
-}
+const beginSettingsTxn = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
 // queuePendingSettings queues the commands that apply the session's settings to the connection.
 // beforeQuery is true if a Query message follows immediately.
@@ -36,17 +21,14 @@ func (s *session) queuePendingSettings(beforeQuery bool) {
 	p, c := s.pendingSettings, &s.cycle
 	s.pendingSettings = nil
 	switch {
-	case p.Immediate && !c.internal && !c.awaitingSync && !c.inReadOnlyBlock && !s.txn.IsOnServer() && isReadKind(c.class.Kind) && !(beforeQuery && s.serverKeepsImplicitTxn()):
+	case p.Immediate && !c.internal && !c.AwaitingSync && !c.inReadOnlyBlock && !s.txn.IsOnServer() && isReadKind(c.class.Kind) && !(beforeQuery && s.serverKeepsImplicitTxn()):
 		s.queueSettingsInReadTxn(p.Commands)
 	case p.ChangesOnlyApplicationName():
-		s.serverOut = wire.AppendQuery(s.serverOut, p.Commands[0])
-		c.trackInternalMessage(step{typ: wire.Query, purpose: purposeSetApplicationName})
+		c.Query(p.Commands[0], step{Purpose: exchange.PurposeSetApplicationName})
 	default:
-		s.serverOut = append(s.serverOut, beginSettingsTxn...)
-		s.expectSettingsResponses()
+		c.UnnamedCommand(beginSettingsTxn, exchange.PurposeSyncSettings)
 		for _, sql := range p.Queries() {
-			s.serverOut = wire.AppendQuery(s.serverOut, sql)
-			c.trackInternalMessage(step{typ: wire.Query, purpose: purposeSyncSettings})
+			c.Query(sql, step{Purpose: exchange.PurposeSyncSettings})
 		}
 	}
 }
@@ -64,10 +46,9 @@ func (s *session) serverKeepsImplicitTxn() bool {
 // command fails, the server skips the read.
 func (s *session) queueSettingsInReadTxn(commands []string) {
 	for _, sql := range commands {
-		s.serverOut = appendParseBindExecute(s.serverOut, sql)
-		s.expectSettingsResponses()
+		s.cycle.UnnamedCommand(sql, exchange.PurposeSyncSettings)
 	}
-	s.cycle.steps[len(s.cycle.steps)-1].purpose = purposeEndSyncSettings
+	s.cycle.Steps[len(s.cycle.Steps)-1].Purpose = exchange.PurposeEndSyncSettings
 	s.cycle.syncInClientTxn = true
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -135,14 +136,14 @@ func (t *Traffic) recordAcquire(waited time.Duration) {
 // countParseOrBind counts a Parse or Bind of a named statement in a finished batch.
 func (t *Traffic) countParseOrBind(st *step) {
 	switch {
-	case st.stmt == nil || st.stmt.Unnamed:
-	case st.typ == wire.Bind:
+	case st.Stmt == nil || st.Stmt.Unnamed:
+	case st.Type == wire.Bind:
 		t.Bound++
-	case st.typ == wire.Parse:
-		if st.action != actionConsume {
+	case st.Type == wire.Parse:
+		if st.Action != exchange.ActionConsume {
 			t.Parsed++
 		}
-		if st.action != actionRespond {
+		if st.Action != exchange.ActionRespond {
 			t.Prepared++
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -70,10 +71,10 @@ func (s *session) giveUpSoon() pool.Alternative {
 // onlyParsesOrCloses reports whether the proxy could respond to every message of the batch by
 // assuming that its statements are valid.
 func (s *session) onlyParsesOrCloses() bool {
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
-		known := st.typ == wire.Parse || st.typ == wire.Close && st.targetType == 'S' || st.typ == wire.Sync && st.size == wire.HeaderLen
-		if !known || st.form != formNormal {
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
+		known := st.Type == wire.Parse || st.Type == wire.Close && st.TargetType == 'S' || st.Type == wire.Sync && st.Size == wire.HeaderLen
+		if !known || st.Form != exchange.FormNormal {
 			return false
 		}
 	}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -23,12 +24,12 @@ func (s *session) parseTxnControl(b *batch) (route.Control, bool) {
 // isSingleParameterlessCommand reports whether the current batch runs one statement once, in ASCII and without
 // parameters. Close messages may precede the statement.
 func (s *session) isSingleParameterlessCommand(b *batch) bool {
-	steps := s.cycle.steps
+	steps := s.cycle.Steps
 	if b.mixesProtocols || b.class.Multi || b.size+b.statementBytes > txn.MaxBytes || !b.complete && !b.leadingBegin {
 		return false
 	}
 	take := func(typ byte) (st *step) {
-		if len(steps) > 0 && steps[0].typ == typ && steps[0].form != formMalformed {
+		if len(steps) > 0 && steps[0].Type == typ && steps[0].Form != exchange.FormMalformed {
 			st, steps = &steps[0], steps[1:]
 		}
 		return st
@@ -38,20 +39,20 @@ func (s *session) isSingleParameterlessCommand(b *batch) bool {
 		return ok && len(rest) == 0 && sqltext.IsASCII(text)
 	}
 	for st := take(wire.Close); st != nil; st = take(wire.Close) {
-		if st.targetType != 'S' && st.targetType != 'P' || !sqltext.IsASCII(s.stepBody(st)) {
+		if st.TargetType != 'S' && st.TargetType != 'P' || !sqltext.IsASCII(s.stepBody(st)) {
 			return false
 		}
 	}
 	parse, bind, describe, execute, sync := take(wire.Parse), take(wire.Bind), take(wire.Describe), take(wire.Execute), take(wire.Sync)
-	if len(steps) > 0 || bind == nil || bind.stmt == nil || execute == nil || sync != nil && sync.size != wire.HeaderLen ||
-		parse != nil && (parse.form == formDuplicateName || parse.stmt != bind.stmt) || describe != nil && string(s.stepBody(describe)) != "P\x00" {
+	if len(steps) > 0 || bind == nil || bind.Stmt == nil || execute == nil || sync != nil && sync.Size != wire.HeaderLen ||
+		parse != nil && (parse.Form == exchange.FormDuplicateName || parse.Stmt != bind.Stmt) || describe != nil && string(s.stepBody(describe)) != "P\x00" {
 		return false
 	}
 	portal, rest, _ := wire.CString(s.stepBody(bind))
 	name, values, _ := wire.CString(rest)
 	run := s.stepBody(execute)
 	return len(portal) == 0 && sqltext.IsASCII(name) && bindHasNoParams(values) && len(run) == 5 && run[0] == 0 &&
-		sqltext.IsASCII(bind.stmt.Body) && string(bind.stmt.Body[len(bind.stmt.SQL()):]) == "\x00\x00\x00"
+		sqltext.IsASCII(bind.Stmt.Body) && string(bind.Stmt.Body[len(bind.Stmt.SQL()):]) == "\x00\x00\x00"
 }
 
 // bindHasNoParams reports whether the rest of a Bind message, after the names, has no parameters and at
@@ -101,13 +102,13 @@ func (s *session) respondToTxnControl(b *batch, tag string) error {
 		s.portalPurposes = nil
 	}
 	reply := func(typ byte) {
-		s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) })
+		s.clientOut.AppendMessage(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) })
 	}
-	for i := range c.steps {
-		switch st := &c.steps[i]; st.typ {
+	for i := range c.Steps {
+		switch st := &c.Steps[i]; st.Type {
 		case wire.Close:
-			if reply(wire.CloseComplete); st.targetType == 'S' {
-				s.statements.Forget(st.name)
+			if reply(wire.CloseComplete); st.TargetType == 'S' {
+				s.statements.Forget(st.Name)
 			}
 		case wire.Parse:
 			s.completeParse(st)
@@ -120,11 +121,11 @@ func (s *session) respondToTxnControl(b *batch, tag string) error {
 			s.statements.Unnamed = nil // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 			fallthrough
 		case wire.Execute:
-			s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })
+			s.clientOut.AppendMessage(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })
 		}
 	}
-	s.clientIn.Consume(c.batchLen)
-	c.nextPending, c.batchLen = len(c.steps), 0
+	c.ConsumeBatch(&s.clientIn)
+	c.MarkAnswered()
 	if b.leadingBegin {
 		return s.flushToClient()
 	}

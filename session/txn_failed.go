@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -35,28 +36,28 @@ func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err
 // knowsFirstStatement reports whether the current batch executes its first statement before any other
 // message could fail, and whether the proxy can read that statement.
 func (s *session) knowsFirstStatement() bool {
-	steps := s.cycle.steps
+	steps := s.cycle.Steps
 	if s.syntax.Encoding != route.EncodingASCIISafe || len(steps) == 0 {
 		return false
 	}
-	if steps[0].typ == wire.Query {
+	if steps[0].Type == wire.Query {
 		return true
 	}
-	for len(steps) > 1 && steps[0].typ == wire.Close && steps[0].form == formNormal {
+	for len(steps) > 1 && steps[0].Type == wire.Close && steps[0].Form == exchange.FormNormal {
 		steps = steps[1:]
 	}
 	i := 0
-	if steps[0].typ == wire.Parse {
+	if steps[0].Type == wire.Parse {
 		i = 1
 	}
-	if len(steps) < i+2 || steps[i].typ != wire.Bind || steps[i].stmt == nil || i > 0 && steps[0].stmt != steps[i].stmt {
+	if len(steps) < i+2 || steps[i].Type != wire.Bind || steps[i].Stmt == nil || i > 0 && steps[0].Stmt != steps[i].Stmt {
 		return false
 	}
 	execute := i + 1
-	if steps[execute].typ == wire.Describe && len(steps) > execute+1 {
+	if steps[execute].Type == wire.Describe && len(steps) > execute+1 {
 		execute++
 	}
-	return steps[execute].typ == wire.Execute && s.portalName(&steps[i]) == s.portalName(&steps[execute])
+	return steps[execute].Type == wire.Execute && s.portalName(&steps[i]) == s.portalName(&steps[execute])
 }
 
 // portalName returns the portal name in a Bind or Execute message.
@@ -70,10 +71,10 @@ func (s *session) portalName(st *step) string {
 // and only then rejects multiple statements (exec_parse_message in tcop/postgres.c). The error
 // about multiple statements counts only if the client also sent the string in a Parse.
 func (s *session) checkSyntax(text []byte) (ok bool, err error) {
-	query := s.cycle.steps[0].typ == wire.Query
+	query := s.cycle.Steps[0].Type == wire.Query
 	err = s.queryBeforeBatch(func() error {
-		err := s.queryIgnoringErrors(func() { s.queueParseUnderScratchName(append(text, 0, 0, 0)) })
-		ok = s.cycle.errorResponse == nil || query && string(wire.Field(s.cycle.errorResponse, 'R')) == "exec_parse_message"
+		err := s.queryIgnoringErrors(func() { s.cycle.ParseAsScratch(append(text, 0, 0, 0)) })
+		ok = s.cycle.ErrorResponse == nil || query && string(wire.Field(s.cycle.ErrorResponse, 'R')) == "exec_parse_message"
 		return err
 	})
 	return ok, err
@@ -125,7 +126,7 @@ func (s *session) setUpConnInFailedTxn() error {
 func (s *session) recoverFailedTxn(text string) error {
 	status, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
-		s.queueExtendedQuery(text)
+		s.cycle.ExtendedQuery(text)
 	})
 	if err == nil {
 		s.txn.ServerReported(status)
@@ -224,10 +225,9 @@ func (s *session) forceTxnFailure() {
 	err := s.runInternalQueries(func() error {
 		s.ensureServerWriteBuffer()
 		// Describing a missing statement fails without side effects.
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, prepared.MissingName)
-		s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S'})
+		s.cycle.DescribeStatement(prepared.MissingName, step{})
 		err := s.sendSyncAndWait()
-		status = s.cycle.internalStatus
+		status = s.cycle.InternalStatus
 		return err
 	})
 	if err != nil || status != wire.Failed {
@@ -241,8 +241,8 @@ func (s *session) forceTxnFailure() {
 // later request, a driver that rolls back to its last savepoint would undo a statement that it took for successful.
 func (s *session) reportAbortedTxn() {
 	if s.txn.HasUnreportedError() && s.serverConn != nil {
-		s.clientOut.appendMessage(s.serverConn, s.txn.ReportAbort().Append)
-		s.cycle.readyStatus = wire.Failed
+		s.clientOut.AppendMessage(s.serverConn, s.txn.ReportAbort().Append)
+		s.cycle.ReadyStatus = wire.Failed
 	}
 }
 
@@ -272,7 +272,7 @@ func (s *session) failCommit(b *batch, e *wire.Error) error {
 		return e
 	}
 	c.class = route.Class{Kind: route.Rollback, Reason: route.ReasonTransaction}
-	c.readyStatus, c.readyForwarded = wire.Idle, true // the error comes before ReadyForQuery
+	c.ReadyStatus, c.readyForwarded = wire.Idle, true // the error comes before ReadyForQuery
 	if err := s.finishBatch(b, nil); err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ type followerBatch struct {
 func (s *session) describeFollowerBatch(b *batch, entry txn.Entry) followerBatch {
 	class, tookSnapshot := &b.class, s.txn.IsOpen() && s.txn.Record().TookSnapshot()
 	changesTxn := class.Multi || txn.ChangesState(class) || class.Reason == route.ReasonTransaction
-	hasQuery := slices.ContainsFunc(s.cycle.steps, func(st step) bool { return st.typ == wire.Query }) // portals are always recorded
+	hasQuery := slices.ContainsFunc(s.cycle.Steps, func(st step) bool { return st.Type == wire.Query }) // portals are always recorded
 	return followerBatch{onlySavepoints: s.batchEndsOnlySavepoints(b), Batch: txn.Batch{
 		Entry:            entry,
 		Unrecorded:       changesTxn && hasQuery && entry.IsZero() && !txn.OnlyDeallocates(class),
@@ -94,7 +94,7 @@ func (s *session) batchMayLeaveReader(b *batch) bool {
 
 // bindsCommand reports whether the batch binds a statement other than a query.
 func (s *session) bindsCommand() bool {
-	return slices.ContainsFunc(s.cycle.steps, func(st step) bool {
-		return st.typ == wire.Bind && st.stmt != nil && !route.IsQuery(st.stmt.SQL())
+	return slices.ContainsFunc(s.cycle.Steps, func(st step) bool {
+		return st.Type == wire.Bind && st.Stmt != nil && !route.IsQuery(st.Stmt.SQL())
 	})
 }

@@ -51,11 +51,11 @@ func (s *session) batchMayTakeSnapshot(b *batch) bool {
 	case s.runsEarlierReader(b), s.mayRunCommandInPortal():
 		return true
 	case b.class.Multi && s.cycle.hasBind:
-		return s.batchMayReadRows(b) || slices.ContainsFunc(s.cycle.steps, func(st step) bool {
-			if st.typ != wire.Parse || st.stmt == nil {
+		return s.batchMayReadRows(b) || slices.ContainsFunc(s.cycle.Steps, func(st step) bool {
+			if st.Type != wire.Parse || st.Stmt == nil {
 				return false
 			}
-			class := s.classifyStatement(st.stmt)
+			class := s.classifyStatement(st.Stmt)
 			return txn.MayTakeSnapshot(&class)
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -155,7 +156,7 @@ func (s *session) canContinueElsewhere() (bool, error) {
 
 // buildOpenCursorsQuery returns a query for the number of open cursors other than the given ones, whose names need no escaping.
 func buildOpenCursorsQuery(except []string) string {
-	names := strings.Join(append(except, "", internalQueryName), "','")
+	names := strings.Join(append(except, "", exchange.InternalName), "','")
 	return "SELECT pg_catalog.count(*) FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['" + names + "'])"
 }
 
@@ -209,7 +210,7 @@ func (s *session) rollBackOnServer() bool {
 	if s.serverConn == nil {
 		return false
 	}
-	if state, err := s.queryTxnStatus(func() { s.queueSimpleQuery("ROLLBACK") }); err != nil || state != wire.Idle {
+	if state, err := s.queryTxnStatus(func() { s.cycle.Query("ROLLBACK", step{}) }); err != nil || state != wire.Idle {
 		s.discardConn()
 		return false
 	}
@@ -266,7 +267,7 @@ func (s *session) clientErrorForFailedBegin(err error) error {
 // attempt to recreate the transaction on it has failed.
 func (s *session) discardConnAfterFailedBegin() {
 	if s.serverConn != nil {
-		s.clientOut.discard(s.serverConn)
+		s.clientOut.Reset(s.serverConn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 	}

@@ -127,7 +127,7 @@ func (s *session) readOutsideTxn(b *batch) error {
 	}
 	if err == nil && s.txn.Status() == wire.InTx {
 		s.txn.Record().AddBatch(entry, s.cycle.portalEvents())
-		s.txn.Record().RecordRead(&tables, max(1, known.LSN, s.plan.LevelPosition().LSN, s.cycle.lsn))
+		s.txn.Record().RecordRead(&tables, max(1, known.LSN, s.plan.LevelPosition().LSN, s.cycle.LSN))
 	}
 	return err
 }
@@ -195,21 +195,21 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 // or leave one for a later batch. Such a portal needs a transaction on the server.
 func (s *session) usesPortalAcrossBatches() bool {
 	bound, unfinished := false, false
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
 		portal, rest, ok := wire.CString(s.stepBody(st))
 		switch {
-		case st.typ == wire.Bind:
+		case st.Type == wire.Bind:
 			if !ok || len(portal) > 0 {
 				return true
 			}
 			bound, unfinished = true, true
-		case st.typ == wire.Execute:
+		case st.Type == wire.Execute:
 			if !ok || !bound || len(portal) > 0 || len(rest) != 4 || binary.BigEndian.Uint32(rest) != 0 {
 				return true
 			}
 			unfinished = false
-		case st.typ == wire.Describe && st.targetType == 'P' && !bound:
+		case st.Type == wire.Describe && st.TargetType == 'P' && !bound:
 			return true
 		}
 	}

@@ -3,6 +3,7 @@ package session
 import (
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -12,14 +13,14 @@ import (
 
 // portalsClosedFirst returns the unfinished portals that the batch begins by closing, as pgjdbc's batches do.
 func (s *session) portalsClosedFirst() (closed []*txn.Portal) {
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
-		if st.typ != wire.Close || st.form != formNormal {
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
+		if st.Type != wire.Close || st.Form != exchange.FormNormal {
 			break
 		}
 		name, _, _ := wire.CString(s.stepBody(st)[1:])
 		p := s.txn.Record().FindPortal(string(name))
-		if st.targetType == 'P' && p != nil && p.IsAbandonable() && !slices.Contains(closed, p) {
+		if st.TargetType == 'P' && p != nil && p.IsAbandonable() && !slices.Contains(closed, p) {
 			closed = append(closed, p)
 		}
 	}
@@ -44,8 +45,7 @@ func (s *session) closePortals(portals ...*txn.Portal) error {
 		s.ensureServerWriteBuffer()
 		for _, p := range portals {
 			s.txn.Record().ClosePortal(p.Name())
-			s.serverOut = wire.AppendClosePortal(s.serverOut, p.Name())
-			s.cycle.trackInternalMessage(step{typ: wire.Close})
+			s.cycle.ClosePortal(p.Name(), step{})
 		}
 		return s.sendSyncAndWait()
 	})
@@ -65,16 +65,16 @@ const (
 func (s *session) replacesUnnamedPortal() bool { return s.firstUseOfUnnamedPortal() == portalReplaced }
 
 func (s *session) firstUseOfUnnamedPortal() portalUse {
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
 		body := s.stepBody(st)
-		if st.typ == wire.Describe && len(body) > 0 && st.targetType == 'P' {
+		if st.Type == wire.Describe && len(body) > 0 && st.TargetType == 'P' {
 			body = body[1:]
 		}
 		switch portal, _, _ := wire.CString(body); {
-		case st.typ == wire.Query, st.typ == wire.Bind && len(portal) == 0:
+		case st.Type == wire.Query, st.Type == wire.Bind && len(portal) == 0:
 			return portalReplaced
-		case st.typ == wire.Execute && len(portal) == 0, st.typ == wire.Describe && st.targetType == 'P' && len(portal) == 0:
+		case st.Type == wire.Execute && len(portal) == 0, st.Type == wire.Describe && st.TargetType == 'P' && len(portal) == 0:
 			return portalUsed
 		}
 	}

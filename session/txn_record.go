@@ -3,6 +3,7 @@ package session
 import (
 	"iter"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -14,14 +15,14 @@ import (
 // batchText returns the SQL text of the current batch's first statement, or the whole string of a
 // Query.
 func (s *session) batchText() string {
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
 		var text []byte
 		switch {
-		case st.typ == wire.Query:
+		case st.Type == wire.Query:
 			text, _, _ = wire.CString(s.stepBody(st))
-		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
-			text, _, _ = wire.CString(st.stmt.Body)
+		case (st.Type == wire.Parse || st.Type == wire.Bind) && st.Stmt != nil:
+			text, _, _ = wire.CString(st.Stmt.Body)
 		default:
 			continue
 		}
@@ -33,13 +34,13 @@ func (s *session) batchText() string {
 // batchEntry returns what to record for the batch's Query, or for the snapshot that one of its Parse or Bind messages takes.
 // Executed portals have their own entries.
 func (s *session) batchEntry(class *route.Class) txn.Entry {
-	for i := range s.cycle.steps {
-		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query:
+	for i := range s.cycle.Steps {
+		switch st := &s.cycle.Steps[i]; {
+		case st.Type == wire.Query:
 			text, _, _ := wire.CString(s.stepBody(st))
 			return txn.EntryFor(class, text)
-		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
-			if c := s.classifyStatement(st.stmt); txn.ParseMayTakeSnapshot(&c) && route.AnalyzesAtParse(st.stmt.SQL()) {
+		case (st.Type == wire.Parse || st.Type == wire.Bind) && st.Stmt != nil:
+			if c := s.classifyStatement(st.Stmt); txn.ParseMayTakeSnapshot(&c) && route.AnalyzesAtParse(st.Stmt.SQL()) {
 				return txn.ReadEntry()
 			}
 		}
@@ -54,19 +55,19 @@ func (s *session) linkMessagesToPortals(b *batch) {
 		s.txn.Record().ForgetPortals()
 		return
 	}
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
-		if st.form == formMalformed {
+	for i := range s.cycle.Steps {
+		st := &s.cycle.Steps[i]
+		if st.Form == exchange.FormMalformed {
 			continue
 		}
 		body := s.stepBody(st)
 		switch {
-		case st.typ == wire.Bind:
-			st.portal = s.newPortal(st.stmt, body)
-		case st.typ == wire.Close && st.targetType == 'P':
-			st.portal = s.portalForMessage(i, body[1:])
-		case st.typ == wire.Execute:
-			st.portal = s.portalForMessage(i, body)
+		case st.Type == wire.Bind:
+			st.Portal = s.newPortal(st.Stmt, body)
+		case st.Type == wire.Close && st.TargetType == 'P':
+			st.Portal = s.portalForMessage(i, body[1:])
+		case st.Type == wire.Execute:
+			st.Portal = s.portalForMessage(i, body)
 		}
 	}
 }
@@ -76,8 +77,8 @@ func (s *session) linkMessagesToPortals(b *batch) {
 func (s *session) portalForMessage(index int, body []byte) *txn.Portal {
 	name, _, _ := wire.CString(body)
 	for i := index - 1; i >= 0; i-- {
-		if st := &s.cycle.steps[i]; st.typ == wire.Bind && st.portal != nil && st.portal.Name() == string(name) {
-			return st.portal
+		if st := &s.cycle.Steps[i]; st.Type == wire.Bind && st.Portal != nil && st.Portal.Name() == string(name) {
+			return st.Portal
 		}
 	}
 	return s.txn.Record().FindPortal(string(name))
@@ -97,27 +98,8 @@ func (s *session) newPortal(stmt *prepared.Statement, bind []byte) *txn.Portal {
 // portalEvents yields what the messages of a successful batch have done to the portals of linkMessagesToPortals.
 func (c *cycle) portalEvents() iter.Seq[txn.PortalEvent] {
 	return func(yield func(txn.PortalEvent) bool) {
-		if c.hasExecute && c.class.Frees&route.PinCursor != 0 && !yield(txn.PortalEvent{Kind: txn.AnyClosed}) {
-			return
-		}
-		for i := range c.steps {
-			st := &c.steps[i]
-			event := txn.PortalEvent{Kind: txn.Executed, Portal: st.portal}
-			switch {
-			case st.typ == wire.Query && st.action == actionForward:
-				event.Kind = txn.UnnamedDropped
-			case st.portal == nil:
-				continue
-			case st.typ == wire.Bind:
-				event.Kind = txn.Bound
-			case st.typ == wire.Close:
-				event.Kind = txn.Closed
-			case st.suspended:
-				event.Kind = txn.Suspended
-			}
-			if !yield(event) {
-				return
-			}
+		if !c.hasExecute || c.class.Frees&route.PinCursor == 0 || yield(txn.PortalEvent{Kind: txn.AnyClosed}) {
+			c.PortalEvents(yield)
 		}
 	}
 }

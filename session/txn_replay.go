@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -51,21 +52,21 @@ func (s *session) queueReplayStep(step *txn.Step) {
 		name, body := step.Portal.Name(), stmt.ParseBody(s.serverConn.DatabaseOID)
 		switch step.Kind {
 		case txn.RunBound:
-			name = internalQueryName
+			name = exchange.InternalName
 		case txn.EmptyPortal:
 			body = withoutRows(body, s.syntax.StandardStrings)
 		}
-		s.queueQueryInPortal(name, body, bind)
+		s.cycle.QueryInPortal(name, body, bind)
 	}
 	if s.txn.IsOnServer() {
 		return
 	}
 	// The step is the BEGIN.
 	if sql := s.txn.Record().PinIsolationSQL(); sql != "" {
-		s.queueExtendedQuery(sql)
+		s.cycle.ExtendedQuery(sql)
 	}
 	for _, sql := range s.restartTxnTimeoutSQL() {
-		s.queueExtendedQuery(sql)
+		s.cycle.ExtendedQuery(sql)
 	}
 }
 

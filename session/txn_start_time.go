@@ -40,7 +40,7 @@ func (s *session) checkStartTime(b *batch) error {
 		return errStartTimeChanged
 	}
 	s.txn.Record().RecordStartTimeWarning()
-	s.clientOut.appendMessage(s.serverConn, warningStartTimeChanged.AppendNotice)
+	s.clientOut.AppendMessage(s.serverConn, warningStartTimeChanged.AppendNotice)
 	return s.flushToClient()
 }
 
@@ -50,7 +50,7 @@ func (s *session) entryToKeepStartTime(b *batch) (entry txn.Entry, stays bool) {
 	if !s.txn.Record().UsedStartTime() || !b.complete || b.size > maxSettingsBytes || s.wouldExceedSettingsLimit(&b.class) {
 		return entry, false
 	}
-	inOneString := b.class.Multi && slices.ContainsFunc(s.cycle.steps, func(st step) bool { return st.typ == wire.Query })
+	inOneString := b.class.Multi && slices.ContainsFunc(s.cycle.Steps, func(st step) bool { return st.Type == wire.Query })
 	stays = !s.batchExecutes(b, func(c *route.Class) bool {
 		return c.Kind != route.Read && (inOneString || c.Reason != route.ReasonSetting || c.Pin != route.PinNone)
 	})
@@ -75,12 +75,12 @@ func (s *session) findStartTime(class *route.Class, inText, inBind func([]byte) 
 		return true
 	}
 	var scan textScan
-	for i := range s.cycle.steps {
-		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && inText(s.syntax.Masked(s.stepBody(st))):
+	for i := range s.cycle.Steps {
+		switch st := &s.cycle.Steps[i]; {
+		case st.Type == wire.Query && inText(s.syntax.Masked(s.stepBody(st))):
 			return true
-		case st.typ == wire.Bind && st.stmt != nil:
-			if text, ok := scan.next(st.stmt); !ok || inText(s.syntax.Masked(text)) || inBind(s.stepBody(st)) {
+		case st.Type == wire.Bind && st.Stmt != nil:
+			if text, ok := scan.next(st.Stmt); !ok || inText(s.syntax.Masked(text)) || inBind(s.stepBody(st)) {
 				return true
 			}
 		}

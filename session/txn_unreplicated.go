@@ -35,7 +35,7 @@ func (s *session) rejectSequenceOrUnloggedRead(class *route.Class, text string) 
 	}
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {
-		if err = s.queryIgnoringErrors(func() { s.queueParseUnderScratchName(append([]byte(text), 0, 0, 0)) }); err == nil {
+		if err = s.queryIgnoringErrors(func() { s.cycle.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
 			locked, err = s.queryValue(lockedSequencesQuery)
 		}
 		return err

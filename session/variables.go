@@ -202,7 +202,7 @@ func (s *session) warnOfError(err error) bool {
 	if ok {
 		notice := *e
 		notice.Severity = "WARNING"
-		s.clientOut.appendMessage(s.serverConn, notice.AppendNotice)
+		s.clientOut.AppendMessage(s.serverConn, notice.AppendNotice)
 	}
 	return ok
 }

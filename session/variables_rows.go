@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -23,8 +24,8 @@ func shownVariable(class *route.Class) string {
 
 // portalPurpose says how the proxy replaces the rows of a portal.
 type portalPurpose struct {
-	purpose  stepPurpose
-	variable string // for purposeShowVariable
+	purpose  exchange.Purpose
+	variable string // for exchange.PurposeShowVariable
 }
 
 // recordPortalPurpose records whether the proxy replaces the rows of a portal. It must be called for
@@ -32,14 +33,14 @@ type portalPurpose struct {
 func (s *session) recordPortalPurpose(portal []byte, stmt *prepared.Statement, kind route.Kind) {
 	var p portalPurpose
 	if stmt != nil && stmt.IsProxyExplain() {
-		p.purpose = purposeExplain
+		p.purpose = exchange.PurposeExplain
 	} else if stmt != nil && kind == route.Own {
 		class := s.classifyStatement(stmt)
 		if p.variable = shownVariable(&class); p.variable != "" {
-			p.purpose = purposeShowVariable
+			p.purpose = exchange.PurposeShowVariable
 		}
 	}
-	if p.purpose == purposeNone {
+	if p.purpose == exchange.PurposeNone {
 		delete(s.portalPurposes, string(portalKey(portal)))
 		return
 	}
@@ -59,7 +60,7 @@ func portalKey(name []byte) []byte { return name[:min(len(name), 63)] }
 // serverShowsVariable reports whether the server's row has a value that the session has set. The token
 // is never taken from there, because it advances with each write.
 func (s *session) serverShowsVariable(name string, row []byte) bool {
-	return name != "token" && len(firstColumn(row)) > 0 && (s.hasSetVariable(name) || route.HasSetting(s.cycle.class.Sets, variable.Prefix+name))
+	return name != "token" && len(exchange.FirstColumn(row)) > 0 && (s.hasSetVariable(name) || route.HasSetting(s.cycle.class.Sets, variable.Prefix+name))
 }
 
 // writeVariableRow adds the row of a SHOW to the output.
@@ -69,7 +70,7 @@ func (s *session) writeVariableRow(name string) error {
 			return err
 		}
 	}
-	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
+	s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
 	return nil
 }
 

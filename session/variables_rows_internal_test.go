@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/route"
 )
@@ -15,7 +16,7 @@ func TestPortalPurposesAreBounded(t *testing.T) {
 	s, explain := new(session), &prepared.Statement{ParseContext: prepared.ExplainMark}
 	for i := range 10 * maxPortalPurposes {
 		name := []byte(strconv.Itoa(i) + strings.Repeat("x", 1000))
-		if s.recordPortalPurpose(name, explain, route.Read); s.portalPurposes[string(portalKey(name))].purpose != purposeExplain {
+		if s.recordPortalPurpose(name, explain, route.Read); s.portalPurposes[string(portalKey(name))].purpose != exchange.PurposeExplain {
 			t.Fatalf("portal %d is not recorded", i)
 		}
 	}

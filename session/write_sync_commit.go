@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -69,10 +70,10 @@ func (s *session) scanForSuppressedWarnings() {
 	}
 	found := strings.Contains(c.class.Sets, minMessagesSetting) || c.class.Name == minMessagesSetting
 	var scan textScan
-	for i := c.nextUnsent; i < len(c.steps) && !found; i++ {
-		st := &c.steps[i]
-		if found = mentions(s.clientIn.Bytes()[st.off : st.off+st.size]); !found && st.stmt != nil {
-			text, ok := scan.next(st.stmt)
+	for i := 0; i < len(c.Unsent()) && !found; i++ {
+		st := &c.Unsent()[i]
+		if found = mentions(s.clientIn.Bytes()[st.Off : st.Off+st.Size]); !found && st.Stmt != nil {
+			text, ok := scan.next(st.Stmt)
 			found = !ok || mentions(text)
 		}
 	}
@@ -91,9 +92,9 @@ func (s *session) mustVerifyCommits() bool {
 // a message that has not arrived yet.
 func (s *session) reportsCommit(msg, following []byte) (reports, known bool) {
 	c := &s.cycle
-	st := c.oldestPendingMessage()
+	st := c.Oldest()
 	switch {
-	case st == nil || st.action == actionConsume:
+	case st == nil || st.Action == exchange.ActionConsume:
 		return false, true
 	case msg[0] == wire.ReadyForQuery: // a Sync commits the implicit transaction after the last CommandComplete
 		return !c.failed && c.hasBind && bytes.Equal(wire.Body(msg), []byte{wire.Idle}), true
@@ -105,7 +106,7 @@ func (s *session) reportsCommit(msg, following []byte) (reports, known bool) {
 	if committed || string(tag) == "PREPARE TRANSACTION" {
 		return true, true
 	}
-	if inBlock := block == blockBegun || block == blockUnchanged && s.txn.IsOnServer(); inBlock || st.typ != wire.Query {
+	if inBlock := block == blockBegun || block == blockUnchanged && s.txn.IsOnServer(); inBlock || st.Type != wire.Query {
 		return false, true
 	}
 	// Of the statements in a Query, only the last one is committed before its CommandComplete
@@ -114,7 +115,7 @@ func (s *session) reportsCommit(msg, following []byte) (reports, known bool) {
 		return false, false
 	}
 	next := following[0]
-	return next == wire.ReadyForQuery || next != wire.ErrorResponse && isAsyncMessage(next), true
+	return next == wire.ReadyForQuery || exchange.IsAsync(next), true
 }
 
 // awaitStandbyConfirmation waits until the synchronous standbys have all WAL that the leader has
