@@ -264,16 +264,19 @@ func (s *session) checkForAbortedTxn(b *batch) error {
 // failCommit responds to a COMMIT with an error. Drivers assume that a failed COMMIT ends the transaction, so the batch is
 // finished as if it had been a ROLLBACK.
 func (s *session) failCommit(b *batch, e *wire.Error) error {
-	c := &s.cycle
-	err := s.recoverFailedTxn("ROLLBACK")
-	if err != nil || s.txn.ServerStatus() != wire.Idle {
+	if err := s.recoverFailedTxn("ROLLBACK"); err != nil || s.txn.ServerStatus() != wire.Idle {
 		s.discardConnAfterFailedBegin()
 		s.txn.End()
 		return e
 	}
-	c.class = route.Class{Kind: route.Rollback, Reason: route.ReasonTransaction}
-	c.ReadyStatus, c.readyForwarded = wire.Idle, true // the error comes before ReadyForQuery
-	if err := s.finishBatch(b, nil); err != nil {
+	// The client's messages are never sent, so the proxy's further queries must not queue behind them.
+	var rollback cycle
+	rollback.class = route.Class{Kind: route.Rollback, Reason: route.ReasonTransaction}
+	rollback.ReadyStatus, rollback.paramReported = wire.Idle, s.cycle.paramReported
+	rollback.readyForwarded = true // the error comes before ReadyForQuery
+	saved := s.cycle.replace(rollback)
+	err := s.finishBatch(b, nil)
+	if s.cycle.replace(saved); err != nil {
 		return err
 	}
 	return e

@@ -1,6 +1,7 @@
 package session_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -129,19 +130,6 @@ func TestRewriteBesideUnknownTables(t *testing.T) {
 	}
 }
 
-// TestRewriteIsMissedWithoutStream shows the documented limit, and is the control of the tests above.
-func TestFailedCommitEndsTxnOfPinnedSession(t *testing.T) {
-	t.Parallel()
-	f := startRewriteFixture(t, nil)
-	f.beginAndRead("begin", "table prices")
-	f.app.mustRun("select pg_advisory_lock(1)", "insert into log values (1)", "set timezone = 'Asia/Tokyo'")
-	f.direct.mustRun("truncate prices")
-	if got := f.finish("commit"); got != "40001 I" {
-		t.Errorf("COMMIT: %s", got)
-	}
-	f.app.expectRow("select concat(count(*), pg_advisory_unlock(1), current_setting('timezone') = 'Asia/Tokyo') from log", "0tf")
-}
-
 func TestRewriteIsMissedWithoutStream(t *testing.T) {
 	t.Parallel()
 	f := startRewriteFixture(t, withoutWALStream)
@@ -149,5 +137,28 @@ func TestRewriteIsMissedWithoutStream(t *testing.T) {
 	f.direct.mustRun("truncate prices")
 	if got := f.finish("insert into log values (1)", "commit"); got != "ok" {
 		t.Errorf("the commit gives %s", got)
+	}
+}
+
+// TestFailedCommitIsRollback leaves session state in a transaction whose COMMIT fails. A direct connection that rolls back is the control.
+func TestFailedCommitIsRollback(t *testing.T) {
+	t.Parallel()
+	f := startRewriteFixture(t, nil)
+	state := query(`select count(*), current_setting('timezone'), coalesce(current_setting('app.x', true), ''), current_setting('work_mem'),
+		(select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()), array(select pg_listening_channels()),
+		array(select name from pg_prepared_statements where from_sql), array(select name from pg_cursors where is_holdable) from log`)
+	for i, sql := range []string{
+		"select pg_advisory_lock(1)", "set timezone = 'Asia/Tokyo'", "select set_config('app.x', '1', false)", "set work_mem = '9MB'; listen x",
+		"prepare x as select 1", "declare x cursor with hold for select 1", "do 'begin execute ''set work_mem = 999''; end'",
+	} {
+		f.direct.mustRun("begin", sql, "rollback")
+		want := f.direct.runConversation([]turn{state, query("discard all")})
+		f.beginAndRead("begin", "table prices")
+		f.app.mustRun("insert into log values (1)", sql)
+		f.direct.mustRun("truncate prices")
+		f.app.expectErrorAndStatus([]turn{query("commit"), extended("commit")}[i%2], "40001", "I")
+		if got := f.app.runConversation([]turn{state, query("discard all")}); !slices.Equal(got, want) {
+			t.Errorf("%s:\ngot  %q\nwant %q", sql, got, want)
+		}
 	}
 }
