@@ -171,7 +171,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 		err = errLeaderChanged
 	}
 	s.queuedForLeader = noNode
-	s.traffic.recordAcquire(s.loop.Clock() - start)
+	s.traffic.RecordAcquire(s.loop.Clock() - start)
 	s.recordAbandonedConnWait(err, start)
 	if err != nil && clienterr.IsUnreachable(err) {
 		s.srv.watcher.Doubt(node)

@@ -90,7 +90,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	}
 	midMessage := c.ServerBytesLeft > 0
 	if !timedOut { // a timeout has already been logged
-		s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
+		s.srv.logLimiter.Warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
 			"cause", l.cause, "told", clientErr.Code)
 	}
 	answered := c.Answered()

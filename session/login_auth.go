@@ -24,7 +24,7 @@ func (s *Server) newAuthenticator(o *Options) *login.Authenticator {
 	return login.New(s.ctx, login.Env{
 		Board: s.board, Watcher: s.watcher, Pool: s.pool, Loop: s.loops[0].loop, SaltSeed: o.Monitor.Password,
 		Closing: &s.closing, Background: &s.background, Log: s.log,
-		WarnRepeated: func(message string, args ...any) { s.logLimiter.warn(s.log, time.Now(), message, args...) },
+		WarnRepeated: func(message string, args ...any) { s.logLimiter.Warn(s.log, time.Now(), message, args...) },
 		Refused:      &s.counters.LoginsRefused, Delayed: &s.counters.LoginsDelayed, Lookups: &s.counters.Lookups,
 	}, o.loginConfig())
 }

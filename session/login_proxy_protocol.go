@@ -36,7 +36,7 @@ func (s *session) readProxyHeader() error {
 		}
 		source, length, err := proxyproto.Parse(s.clientIn.Bytes())
 		if err != nil {
-			s.srv.logLimiter.warn(s.srv.log, time.Now(), "connection from an address in proxy_protocol.from refused", "client", peer, "why", err)
+			s.srv.logLimiter.Warn(s.srv.log, time.Now(), "connection from an address in proxy_protocol.from refused", "client", peer, "why", err)
 			return &wire.Error{
 				Code: sqlstate.ProtocolViolation, Message: "a valid PROXY protocol header is required from this address",
 				Hint: "Connect through the load balancer, and enable the PROXY protocol there.",
@@ -60,6 +60,6 @@ func (s *session) setClientAddrFromProxyHeader(a netip.AddrPort) {
 // protocol header.
 func (s *session) logUnexpectedProxyHeader() {
 	if _, length, _ := proxyproto.Parse(s.clientIn.Bytes()); length > 0 && !s.proxied {
-		s.srv.logLimiter.warn(s.srv.log, time.Now(), "PROXY protocol header refused: the sender is not listed in proxy_protocol.from", "client", s.clientAddrForLog())
+		s.srv.logLimiter.Warn(s.srv.log, time.Now(), "PROXY protocol header refused: the sender is not listed in proxy_protocol.from", "client", s.clientAddrForLog())
 	}
 }

@@ -1,6 +1,9 @@
 package session
 
-import "github.com/lsnproxy/lsnproxy/pool"
+import (
+	"github.com/lsnproxy/lsnproxy/internal/stats"
+	"github.com/lsnproxy/lsnproxy/pool"
+)
 
 // Nodes can be added and removed while sessions are open. A removed node gets no new work, like a
 // node that is down. Work in progress continues: a transaction runs to its end, and a pinned
@@ -57,7 +60,7 @@ func (ls *loopState) forgetNode(node int) bool {
 			x.lastRoute = routeDecision{}
 		}
 	}
-	ls.counts.nodes[node] = nodeCounts{}
+	ls.counts.Nodes[node] = stats.Node{}
 	return true
 }
 

@@ -29,7 +29,7 @@ func (s *Server) nodeCheckLoop() {
 	defer s.background.Done()
 	for s.awaitNextNodeCheck() {
 		interval := s.options().nodeCheckPeriod()
-		s.logLimiter.logSummaries(s.log, time.Now())
+		s.logLimiter.LogSummaries(s.log, time.Now())
 		v := s.board.View()
 		for i := range v.Nodes {
 			switch n := &v.Nodes[i]; {

@@ -337,7 +337,7 @@ func (s *session) finishSteps() {
 	s.recordQueryStats()
 	for i := range s.cycle.Steps {
 		st := &s.cycle.Steps[i]
-		s.traffic.countParseOrBind(st)
+		countParseOrBind(s.traffic, st)
 		switch {
 		case st.Type != wire.Parse || st.Form == exchange.FormMalformed || st.Action == exchange.ActionConsume || st.Stmt.Unnamed || st.Form == exchange.FormDuplicateName:
 		case !st.Applied:

@@ -47,8 +47,8 @@ type QueryStat struct {
 func (s *Server) Queries() []QueryStat {
 	var sum querystats.Summary
 	for _, ls := range s.loops {
-		if !ls.loop.Call(func() { sum.Add(&ls.counts.queries) }) { // the loop has stopped
-			sum.Add(&ls.counts.queries)
+		if !ls.loop.Call(func() { sum.Add(&ls.counts.Queries) }) { // the loop has stopped
+			sum.Add(&ls.counts.Queries)
 		}
 	}
 	var all []QueryStat
@@ -113,7 +113,7 @@ func (s *session) countsAsWrite(b *batch) bool {
 // statsEntryForStatement returns the statistics entry of a statement, creating the entry if necessary. It also
 // updates the entry's explanation of why the statement must run on the leader.
 func (s *session) statsEntryForStatement(text []byte, class *route.Class, fingerprint route.Fingerprint) *querystats.Entry {
-	table, key := &s.loopState.counts.queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: fingerprint}
+	table, key := &s.loopState.counts.Queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: fingerprint}
 	if fingerprint == route.Unparsable {
 		return s.statsEntryForUnparsableSQL()
 	}
@@ -141,7 +141,7 @@ func (s *session) statsEntryForStatement(text []byte, class *route.Class, finger
 
 // statsEntryForUnparsableSQL returns the entry that counts the statements whose text cannot be listed.
 func (s *session) statsEntryForUnparsableSQL() *querystats.Entry {
-	table, key := &s.loopState.counts.queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: route.Unparsable}
+	table, key := &s.loopState.counts.Queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: route.Unparsable}
 	if e := table.Find(key); e != nil {
 		return e
 	}
@@ -169,7 +169,7 @@ func (c *cycle) mayBeUnchecked(e *querystats.Entry) bool {
 // recordQueryStats adds the statements of the finished request to the per-statement statistics, and
 // logs them if the request was slow.
 func (s *session) recordQueryStats() {
-	c, table := &s.cycle, &s.loopState.counts.queries
+	c, table := &s.cycle, &s.loopState.counts.Queries
 	steps, failed := c.Steps, false
 	if c.SentToServer {
 		steps, failed = c.Executed()
@@ -220,7 +220,7 @@ func (s *session) recordShortcutQuery() {
 // recordQuery adds one execution of a statement to the statistics, and returns the entry that was
 // updated.
 func (s *session) recordQuery(e *querystats.Entry, took time.Duration, onServer bool) *querystats.Entry {
-	e = s.loopState.counts.queries.Record(e, took)
+	e = s.loopState.counts.Queries.Record(e, took)
 	if s.policy.Advise {
 		e.DryRun++
 	}

@@ -2,7 +2,6 @@ package session
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -145,7 +144,7 @@ func (s *session) runRead(b *batch, r *routeDecision, t *readAttempts) error {
 
 // finishRead adds a read to the statistics after its final attempt, and finishes its batch.
 func (s *session) finishRead(b *batch, r *routeDecision, err error) error {
-	s.loopState.counts.nodes[r.node].reads[r.level][r.why] += b.numReads
+	s.loopState.counts.Nodes[r.node].Reads[r.level][r.why] += b.numReads
 	return s.finishBatch(b, err)
 }
 
@@ -196,7 +195,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 // it goes to the leader and is treated as a write.
 func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c := &s.cycle
-	s.loopState.counts.retriesBySQLState[slices.Index(followerRefusalCodes[:], c.retrySQLState)]++
+	s.loopState.counts.Replays[c.retrySQLState]++
 	conflict := isRecoveryConflict(c.retrySQLState)
 	s.clientOut.Reset(s.serverConn)
 	if c.ReadyStatus == wire.Idle && (!c.inReadOnlyBlock || c.InternalStatus == wire.Idle) {

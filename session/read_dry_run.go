@@ -1,15 +1,13 @@
 package session
 
 import (
-	"cmp"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -22,60 +20,6 @@ import (
 // in the background where the statement would have run, without delaying the client. One task
 // simulates the routing of each read, including any wait for a follower. Another task checks
 // whether a round-robin load balancer would have returned stale data.
-
-// Advice holds the results of dry-run mode for one kind of statement in one database. In that mode
-// every statement runs on the leader, and the proxy only works out where it would have run.
-type Advice struct {
-	Database  string
-	Statement string // the kind of statement
-
-	Count     uint64
-	Followers uint64    // statements that would have run on a follower
-	Waits     Durations // wait times of the reads that would have waited for a follower
-	Late      uint64    // reads for which no follower would have caught up in time
-	Stale     uint64    // reads that would have missed their session's write under round-robin balancing
-}
-
-func (a *Advice) add(o *Advice) {
-	a.Count += o.Count
-	a.Followers += o.Followers
-	a.Waits.add(&o.Waits)
-	a.Late += o.Late
-	a.Stale += o.Stale
-}
-
-// dryRunResultKey identifies one row of the dry-run results: a kind of statement in a database.
-type dryRunResultKey struct {
-	database string
-	reason   route.Reason
-	why      placement.Why // for a read that could not have used a follower, the reason
-}
-
-func (c *loopCounts) dryRunResultFor(key dryRunResultKey) *Advice {
-	a := c.advice[key]
-	if a == nil {
-		if c.advice == nil {
-			c.advice = make(map[dryRunResultKey]*Advice)
-		}
-		a = &Advice{Database: key.database, Statement: key.reason.String()}
-		if key.why != placement.WhyNotRouted {
-			a.Statement += ", " + key.why.String()
-		}
-		c.advice[key] = a
-	}
-	return a
-}
-
-// sortedDryRunResults returns the dry-run results, sorted by database and then by descending count.
-func (c *loopCounts) sortedDryRunResults() []Advice {
-	rows := make([]Advice, 0, len(c.advice))
-	for _, a := range slices.SortedFunc(maps.Values(c.advice), func(a, b *Advice) int {
-		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(b.Count, a.Count), cmp.Compare(a.Statement, b.Statement))
-	}) {
-		rows = append(rows, *a)
-	}
-	return rows
-}
 
 // dryRunLocation says where the current transaction would run if dry-run mode, which sends
 // everything to the leader, were off.
@@ -98,14 +42,14 @@ func (s *session) recordDryRun(b *batch) {
 		s.dryRunTxn = dryRunOnLeader
 	}
 	onFollower := s.dryRunTxn != dryRunOnLeader
-	key := dryRunResultKey{database: s.connSpec.login.Database, reason: b.class.Reason}
+	key := stats.AdviceKey{Database: s.connSpec.login.Database, Reason: b.class.Reason}
 	if !onFollower && isReadKind(b.class.Kind) {
-		key.why = s.dryRunLeaderOnlyReason()
+		key.Why = s.dryRunLeaderOnlyReason()
 		if inTxn {
-			key.why = placement.WhyConnectionHeld
+			key.Why = placement.WhyConnectionHeld
 		}
 	}
-	a := s.loopState.counts.dryRunResultFor(key)
+	a := s.loopState.counts.AdviceFor(key)
 	a.Count++
 	switch {
 	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && isReadKind(b.class.Kind)):
@@ -212,7 +156,7 @@ func (sim *simulatedRead) Run(t *reactor.Task) {
 			e.DryRunFollowers++
 		}
 		if d.Waited > 0 {
-			sim.advice.Waits.observe(d.Waited)
+			sim.advice.Waits.Observe(d.Waited)
 		}
 	}
 	sim.owner.freeSimulatedReads = append(sim.owner.freeSimulatedReads, sim)

@@ -94,9 +94,9 @@ func (s *session) awaitPlan() {
 	case readplan.ForFollower:
 		start := topology.Now()
 		if !s.waiter().await(w) {
-			s.loopState.counts.followerWaitTimeouts++
+			s.loopState.counts.FollowerWaitTimeouts++
 		}
-		s.loopState.counts.followerWaits.observe(topology.Now().Since(start))
+		s.loopState.counts.FollowerWaits.Observe(topology.Now().Since(start))
 	default:
 		s.waiter().await(w)
 	}
@@ -105,7 +105,7 @@ func (s *session) awaitPlan() {
 // applyDecision counts a plan's final decision, and returns its node or its error. It may wait for a leader.
 func (s *session) applyDecision(v *topology.View, d *readplan.Decision) (r routeDecision, err error) {
 	if d.FellBack {
-		s.loopState.counts.fallbacks[d.Fallback][d.FallbackWhy]++
+		s.loopState.counts.Fallbacks[d.Fallback][d.FallbackWhy]++
 	}
 	r = routeDecision{node: d.Node, why: d.Why, level: s.policy.Level, soleProxy: d.FromKnownCommits, requiredPos: d.Required, waited: d.Waited, view: v}
 	switch d.Action {

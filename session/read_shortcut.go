@@ -144,7 +144,7 @@ func (s *session) tryAcquireConn() bool {
 		g.Destroy(c)
 		return false
 	}
-	s.traffic.recordAcquire(0)
+	s.traffic.RecordAcquire(0)
 	s.setServerConn(c, g, false)
 	return true
 }
@@ -230,8 +230,8 @@ func (s *session) finishShortcut() {
 	if s.tracksReads {
 		s.recordFollowerRead(r.node, topology.Now(), 0)
 	}
-	s.loopState.counts.nodes[r.node].reads[r.level][r.why]++
-	s.loopState.counts.shortcutReads++
+	s.loopState.counts.Nodes[r.node].Reads[r.level][r.why]++
+	s.loopState.counts.ShortcutReads++
 	s.countQuery()
 	s.recordShortcutQuery()
 	s.releaseConn()

@@ -20,6 +20,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
+	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -120,7 +121,7 @@ type Server struct {
 	peerClients       PeerClients // nil if there are no other proxies
 	cutover           cutoverState
 	rejectedSettings  sync.Map // settings that a node has rejected; the keys have type nodeSetting
-	logLimiter        logLimiter
+	logLimiter        stats.LogLimiter
 	standbyChecker    *standbycheck.Checker
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
 	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
@@ -160,7 +161,7 @@ type loopState struct {
 	pendingAuth list.List // sessions that are waiting for input from an unauthenticated client, longest idle first
 
 	numClients        atomic.Int64
-	counts            loopCounts
+	counts            stats.Loop
 	handOversInFlight int                // sessions being handed over to the new process
 	freeRequestStates []*requestState    // free list of request states
 	freeStepSlices    [][]step           // free list of slices for cycle.Steps
@@ -179,7 +180,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.ctx, s.cancelCtx = context.WithCancel(context.Background())
 	for _, l := range engine.Loops() {
 		s.loops = append(s.loops, &loopState{
-			loop: l, sessions: make(map[*session]struct{}), counts: loopCounts{nodes: make([]nodeCounts, maxNodes)},
+			loop: l, sessions: make(map[*session]struct{}), counts: stats.NewLoop(maxNodes),
 			freeStepSlices: make([][]step, 0, maxFreeStepSlices), connSpecs: make(connSpecCache),
 		})
 	}
@@ -266,7 +267,7 @@ func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	policy := &s.options().Policy
 	x.policy, x.basePolicy, x.sessionPolicy, x.tracksReads = policy, policy, policy, true
 	x.tokenState, x.followerRead = memory.New(), memory.NewFollowerRead()
-	x.traffic = ls.counts.trafficFor("")
+	x.traffic = ls.counts.TrafficFor("")
 	x.connectedAt = time.Now()
 	client.OnHangUp(x.handleClientHangUp)
 	ls.sessions[x] = struct{}{}
@@ -389,9 +390,9 @@ func (s *Server) Stat() Stat {
 		Cancels:      c.Cancels.Load(), Panics: c.Panics.Load(), Pinned: c.Pinned.Load(), Pins: make(map[string]uint64),
 	}
 	counted := s.sumLoopCounts()
-	counted.fillStat(&st)
-	st.NotReads = counted.nonReadsByReason()
-	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.sortedTraffic(), counted.sortedDryRunResults()
+	fillStat(&st, &counted)
+	st.NotReads = counted.NotReadsByReason()
+	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.SortedTraffic(), counted.SortedAdvice()
 	for i := range c.Pins {
 		if n := c.Pins[i].Load(); n > 0 {
 			st.Pins[route.Pin(1<<i).String()] = n

@@ -166,7 +166,7 @@ func (s *session) updateToken() error {
 		s.recordWrite(node)
 		return nil
 	}
-	s.loopState.counts.commitLSNQueries++
+	s.loopState.counts.CommitLSNQueries++
 	at := c.LSN
 	if !c.lsnQueued {
 		var err error

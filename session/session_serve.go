@@ -263,7 +263,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	}
 	s.countStatements(b, placement.WhyConnectionHeld)
 	if s.onLeader && b.class.Kind == route.Write && s.countsAsWrite(b) {
-		s.loopState.counts.nodes[s.serverConn.Node].writes++
+		s.loopState.counts.Nodes[s.serverConn.Node].Writes++
 	}
 	err := s.finishBatch(b, s.runBatch(b, false))
 	if err == nil {
@@ -314,7 +314,7 @@ func (s *session) serveWrite(b *batch) error {
 			s.recordRoute(b, placement.WhyNotRead)
 			s.countStatements(b, placement.WhyNotRead)
 			if s.countsAsWrite(b) {
-				s.loopState.counts.nodes[node].writes++
+				s.loopState.counts.Nodes[node].Writes++
 			}
 			err = s.runBatch(b, beginsTxn)
 		}

@@ -218,7 +218,7 @@ func (s *session) abortRequest(e *wire.Error) {
 // logTimeout logs that a timeout ends the session, if Logging.Errors is set.
 func (s *session) logTimeout(e *wire.Error) {
 	if s.srv.options().Logging.Errors {
-		s.srv.logLimiter.warn(s.srv.log, time.Now(), e.Message, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(),
+		s.srv.logLimiter.Warn(s.srv.log, time.Now(), e.Message, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(),
 			"database", s.connSpec.login.Database, "application_name", s.settings.Of("application_name"))
 	}
 }

@@ -152,7 +152,7 @@ func (s *session) restoreState(p *sessionstate.State) error {
 	}
 	s.db, s.user = s.srv.getOrCreateDatabaseState(login)
 	s.statements = prepared.NewSet(s.db.statements)
-	s.traffic = s.loopState.counts.trafficFor(login.Database)
+	s.traffic = s.loopState.counts.TrafficFor(login.Database)
 	s.handleSettingsChange()
 	s.statements.Restore(p.Statements, s.db.ChangeCount())
 	s.restoreInput(p.Input)

@@ -148,7 +148,7 @@ func newStandbyChecker(s *Server) *standbycheck.Checker {
 			return backend.OpenInternal(ctx, s.board.View().Nodes[node].Address, login)
 		},
 		OnError: func(err error) {
-			s.logLimiter.warn(s.log, time.Now(), "could not check whether the synchronous standbys have a commit", "error", err)
+			s.logLimiter.Warn(s.log, time.Now(), "could not check whether the synchronous standbys have a commit", "error", err)
 		},
 	})
 }

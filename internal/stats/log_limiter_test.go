@@ -1,4 +1,4 @@
-package session
+package stats
 
 import (
 	"bytes"
@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// TestLogLimiter checks that logLimiter logs the first of several equal messages, then their count
+// TestLogLimiter checks that LogLimiter logs the first of several equal messages, then their count
 // every minute, and then that they have stopped.
 func TestLogLimiter(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
-	var r logLimiter
+	var r LogLimiter
 	now := time.Now()
 	told := func(want ...string) {
 		t.Helper()
@@ -31,18 +31,18 @@ func TestLogLimiter(t *testing.T) {
 			}
 		}
 	}
-	r.warn(log, now, `no database "a"`)
-	r.warn(log, now, `no database "b"`)
-	r.warn(log, now, "no room")
+	r.Warn(log, now, `no database "a"`)
+	r.Warn(log, now, `no database "b"`)
+	r.Warn(log, now, "no room")
 	told(`no database \"a\"`, "no room")
-	r.logSummaries(log, now.Add(logSummaryInterval-1))
+	r.LogSummaries(log, now.Add(logSummaryInterval-1))
 	told()
-	r.warn(log, now, "no room")
+	r.Warn(log, now, "no room")
 	delete(r.lines, "no database ")
-	r.logSummaries(log, now.Add(logSummaryInterval))
+	r.LogSummaries(log, now.Add(logSummaryInterval))
 	told("message repeated: no room")
-	r.logSummaries(log, now.Add(2*logSummaryInterval))
+	r.LogSummaries(log, now.Add(2*logSummaryInterval))
 	told("message not repeated in the last minute: no room")
-	r.warn(log, now, "no room")
+	r.Warn(log, now, "no room")
 	told("no room")
 }
