@@ -49,7 +49,7 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 		if movable, err := s.canMoveTxn(b); err != nil {
 			return err
 		} else if movable {
-			return s.moveTxnToLeaderForStatement(b)
+			return s.moveTxnToLeader(b)
 		}
 	}
 	switch {

@@ -28,6 +28,9 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 			return err
 		}
 	}
+	if err := s.warnIfStartTimeChanged(b); err != nil {
+		return err
+	}
 	s.markConnRanUserCode()
 	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.txn.IsDeferred() && s.onLeader && c.hasBind
 	c.mayCommit = s.needsCommitLSN(&c.class)

@@ -114,7 +114,7 @@ func (s *session) dispatchBatch(b *batch) error {
 		}
 	}
 	if s.txn.IsOpen() {
-		if err := s.checkTxnCanContinue(b); err != nil {
+		if err := s.checkForRewrites(b); err != nil {
 			return err
 		}
 	}
@@ -162,15 +162,6 @@ func (s *session) dispatchBatch(b *batch) error {
 	default:
 		return s.serveWrite(b)
 	}
-}
-
-// checkTxnCanContinue returns an error if the batch would not behave as on a direct connection, because of what the proxy has done
-// with its transaction.
-func (s *session) checkTxnCanContinue(b *batch) error {
-	if err := s.checkStartTime(b); err != nil {
-		return err
-	}
-	return s.checkForRewrites(b)
 }
 
 // needsNoServer reports whether the proxy can respond to a batch without a server.

@@ -83,23 +83,46 @@ func TestStartTimeNeverChangesSilently(t *testing.T) {
 	r.runConversation([]turn{messageTurn(parse("", "set local app.x = 1"), bind("", ""), execute("", 0), parse("", "select 1"), bind("", ""), execute("", 0), sync)})
 	r.expectRow("select now()", start)
 
-	// A retry would not help a transaction that needs the leader, so it is only warned, and only once.
-	for i, sql := range []string{"select now(), pg_advisory_xact_lock(1)", "select now()"} {
+	expectWarning := func(sql string, want bool) {
+		t.Helper()
 		response := strings.Join(r.runConversation([]turn{query(sql)}), " ")
-		if warned := strings.Contains(response, "start time of the transaction has changed"); warned != (i == 0) || strings.Contains(response, "ERROR") {
+		if warned := strings.Contains(response, "start time of the transaction has changed"); warned != want || strings.Contains(response, "ErrorResponse") {
 			t.Errorf("%s: %s", sql, response)
 		}
 	}
-	r.mustRun("commit")
+	expectWarning("select now(), pg_advisory_xact_lock(1)", true)
+	expectWarning("select now()", false)
+
+	startTxnOnFollower(t, p, r, query("select now()"))
+	r.mustRun("savepoint s")
+	r.expectErrorAndStatus(query("select 1/0"), "22012", "E")
+	expectWarning("rollback to s; select now()", true)
 
 	startTxnOnFollower(t, p, r, query("select now()"))
 	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
 	writer.mustRun("update changed set v = 2")
 	r.expectRow("select v from changed", "2")
-	r.mustRun("savepoint s", "select 'today'")
-	r.expectErrorAndStatus(query("select now()"), "40001", "E")
-	r.expectErrorAndStatus(query("rollback to s; select now()"), "40001", "E")
-	r.mustRun("rollback to s", "commit and chain", "select now()", "commit")
+	expectWarning("select 'today'", false)
+	expectWarning("select now()", true)
+	r.mustRun("commit and chain")
+	expectWarning("select now()", false)
+}
+
+// An error resets the modes of a transaction before AND CHAIN copies them.
+func TestChainAfterErrorInString(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, tenantSchema, nil)
+	r, begin := p.dialRaw(t, nil), "begin isolation level repeatable read read only"
+	eventually(t, "a transaction on the follower", func() bool {
+		r.mustRun("rollback", begin, "table changed")
+		return p.holdsFollowerConn(t)
+	})
+	direct := dialRaw(t, c.Leader().Addr(), nil)
+	direct.mustRun(begin, "table changed")
+	turns := []turn{query("select 1; select 1/0"), query("rollback and chain"), query("show transaction_isolation"), query("update changed set v = v"), query("rollback")}
+	if got, want := r.runConversation(turns), direct.runConversation(turns); !slices.Equal(got, want) {
+		t.Errorf("got  %q\nwant %q", got, want)
+	}
 }
 
 func TestBoundedTxnReadsUnchangedTableBesideCursor(t *testing.T) {

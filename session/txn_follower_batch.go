@@ -28,7 +28,10 @@ func (s *session) describeFollowerBatch(b *batch, entry txn.Entry) followerBatch
 		TakesSnapshot:    !tookSnapshot && txn.MayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
 		ReadsAfterEnd:    s.batchMayReadAfterTxnEnds(b),
 		LeavesReader:     s.batchMayLeaveReader(b),
-		Chains:           class.Chain && !class.Multi,
+		Chains:           class.Chain && !class.Multi && s.txn.Status() == wire.InTx,
+		MayUseSavepoints: class.Multi && s.batchExecutes(b, func(c *route.Class) bool {
+			return c.Reason == route.ReasonSavepoint || c.Reason == route.ReasonUnreadable
+		}),
 	}}
 }
 

@@ -91,9 +91,12 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 		return err
 	}
 	// A move would cost the transaction that portal or its start time, so it is made only if waiting does not help.
-	unused := s.unusedUnnamedPortal()
-	if unused != nil || s.txn.Record().UsedStartTime() {
-		if current, err := s.isTxnFollowerCurrent(read, maxWaitToMove); current || err != nil {
+	unused, patience := s.unusedUnnamedPortal(), s.waitToKeepStartTime(b)
+	if unused != nil {
+		patience = max(patience, maxWaitToMove)
+	}
+	if patience > 0 {
+		if current, err := s.isTxnFollowerCurrent(read, patience); current || err != nil {
 			return err
 		}
 	}
@@ -102,7 +105,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 			return err
 		}
 	}
-	if movable, err := s.canMoveTxnForRead(b); err != nil {
+	if movable, err := s.canMoveTxn(b); err != nil {
 		return err
 	} else if !movable || s.moveWouldBlockClient(b) {
 		return s.awaitCurrentTxnFollower(read)
@@ -217,7 +220,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 			return err
 		}
 	}
-	movable, err := s.canMoveTxnForRead(b)
+	movable, err := s.canMoveTxn(b)
 	switch {
 	case err != nil:
 		return err
@@ -249,6 +252,6 @@ func (s *session) hasPerStatementSnapshots() (bool, error) {
 // follower, and cannot move to the leader.
 var errSnapshotOnFollower = &wire.Error{
 	Code: sqlstate.ActiveTransaction, Message: "transaction cannot satisfy the requested token or consistency level",
-	Detail: "The transaction runs on a follower. It cannot move to the leader because it holds a snapshot, needs its start time, or has run statements that cannot be repeated.",
+	Detail: "The transaction runs on a follower. It cannot move to the leader because it holds a snapshot, or has run statements that cannot be repeated.",
 	Hint:   "Set the token or the level with BEGIN or before the first query, or begin the transaction without READ ONLY.",
 }

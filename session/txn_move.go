@@ -74,7 +74,7 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 	case err != nil:
 		return none, err
 	case movable:
-		return none, s.moveTxnToLeaderForStatement(b)
+		return none, s.moveTxnToLeader(b)
 	case (txn.CanStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.wouldExceedSettingsLimit(class):
 		return entry, nil
 	}
@@ -118,20 +118,7 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 	if can, err := s.canContinueElsewhere(); can || err != nil {
 		return can, err
 	}
-	return s.canMoveTxnToEnd(b)
-}
-
-// canMoveTxnForRead is like canMoveTxn, for a batch that could also wait for its follower.
-func (s *session) canMoveTxnForRead(b *batch) (bool, error) {
-	if s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.callsTxnStartTime(&b.class) {
-		return s.canMoveTxnToEnd(b)
-	}
-	return s.canMoveTxn(b)
-}
-
-// canMoveTxnToEnd reports whether the batch begins by ending the transaction, so that nothing can use its snapshot or its state, and
-// may take it to the leader.
-func (s *session) canMoveTxnToEnd(b *batch) (bool, error) {
+	// Nothing can use the snapshot or the state if the batch begins by ending the transaction.
 	text, class, err := s.leadingCommitOrRollback()
 	return err == nil && text != nil && class.Reason != route.ReasonSavepoint && s.mayMoveToEndTxn(b), err
 }
@@ -171,15 +158,6 @@ func (s *session) mayMoveToEndTxn(b *batch) bool {
 var errStateOnFollower = &wire.Error{
 	Code: sqlstate.ReadOnlyTransaction, Message: "cannot acquire a lock or create session state in a read-only transaction that must stay on a follower",
 	Hint: "Make this the first statement of the transaction, or begin the transaction without READ ONLY.",
-}
-
-// moveTxnToLeaderForStatement moves a transaction whose batch cannot run on a follower.
-func (s *session) moveTxnToLeaderForStatement(b *batch) error {
-	s.txn.Record().RecordMoveForStatement()
-	if err := s.moveTxnToLeader(b); err != nil {
-		return err
-	}
-	return s.checkStartTime(b)
 }
 
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After

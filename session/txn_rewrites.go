@@ -41,11 +41,11 @@ func (s *session) checkForRewrites(b *batch) error {
 	if !s.txn.HasUnlockedTables() || !s.cycle.hasExecute && b.complete || !s.db.Freshness().DetectsRewrites() {
 		return nil
 	}
-	class, mayWrite := &b.class, !s.txn.Record().Modes().ReadOnly
-	switch commits := class.Kind == route.Commit; {
-	case s.txn.Status() == wire.Failed && !class.Multi, class.Savepoint != route.SavepointNone, s.firstStatementKind(b) == route.Rollback:
+	class, first, mayWrite := &b.class, s.firstStatementKind(b), !s.txn.Record().Modes().ReadOnly
+	switch {
+	case s.txn.Status() == wire.Failed && (!class.Multi || first == route.Commit), class.Savepoint != route.SavepointNone, first == route.Rollback:
 		return nil
-	case commits && (s.txn.IsDeferred() || !mayWrite): // it has only read, and all of that before any rewrite that is not yet known
+	case first == route.Commit && (s.txn.IsDeferred() || !mayWrite): // it has only read, and all of that before any rewrite that is not yet known
 		return nil
 	case mayWrite && (txn.MayCommit(class) || !b.complete):
 		s.awaitStreamForCheck(commitCheckTimeout, true)
@@ -58,7 +58,7 @@ func (s *session) checkForRewrites(b *batch) error {
 	case txn.PossibleConflict:
 		s.db.possibleConflictAt.Store(int64(topology.Now()))
 	}
-	if class.Kind == route.Commit && s.serverConn != nil {
+	if first == route.Commit && s.serverConn != nil {
 		return s.failCommit(b, errTableRewritten)
 	}
 	return errTableRewritten

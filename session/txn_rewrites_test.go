@@ -156,7 +156,7 @@ func TestFailedCommitIsRollback(t *testing.T) {
 		f.beginAndRead("begin", "table prices")
 		f.app.mustRun("insert into log values (1)", sql)
 		f.direct.mustRun("truncate prices")
-		f.app.expectErrorAndStatus([]turn{query("commit"), extended("commit")}[i%2], "40001", "I")
+		f.app.expectErrorAndStatus([]turn{query("commit"), extended("commit"), query("commit; begin")}[i%3], "40001", "I")
 		if got := f.app.runConversation([]turn{state, query("discard all")}); !slices.Equal(got, want) {
 			t.Errorf("%s:\ngot  %q\nwant %q", sql, got, want)
 		}

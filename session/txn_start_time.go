@@ -3,6 +3,7 @@ package session
 import (
 	"encoding/binary"
 	"slices"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -11,37 +12,41 @@ import (
 )
 
 // now() is the time at which a transaction began on its server, and no command can set it. So a deferred transaction begins on
-// a server when it first uses that time, and a transaction that has used it on a follower avoids moving. If it moves nevertheless,
-// txn.StartTimeUse says what happens at the next use.
+// a server when it first uses that time, and a transaction that has used it on a follower avoids moving. If it must move, the client
+// gets a warning at the next use. An error would fail transactions for a drained follower, or for a lock of their own that stops replay.
 
-var (
-	errStartTimeChanged = &wire.Error{
-		Code: sqlstate.SerializationFailure, Message: "could not keep the start time of the transaction",
-		Detail: "The transaction has used now() on a follower, and has moved because that follower was too far behind.",
-		Hint:   "The transaction might succeed if retried.",
-	}
-	warningStartTimeChanged = &wire.Error{
-		Severity: "WARNING", Code: sqlstate.Warning, Message: "the start time of the transaction has changed",
-		Detail: "The transaction has used now() on a follower, and has moved for a statement that needs the leader.",
-		Hint:   "Run that statement before the first use of now(), or begin the transaction without READ ONLY.",
-	}
-)
+// maxWaitForStartTime is like maxWaitToMove, for a batch that uses the start time again. The wait may be what stops the follower's
+// replay, so it is well below the lag at which a follower is dropped by default.
+const maxWaitForStartTime = 3 * time.Second
 
-// checkStartTime fails the batch, or warns the client, if the batch would see another start time than earlier statements did.
-func (s *session) checkStartTime(b *batch) error {
-	use := s.txn.StartTimeUse()
-	if use == txn.StartTimeIsKept || !s.callsTxnStartTime(&b.class) || s.txn.Status() != wire.InTx && !b.class.Multi {
+var warningStartTimeChanged = &wire.Error{
+	Severity: "WARNING", Code: sqlstate.Warning, Message: "the start time of the transaction has changed",
+	Detail: "The transaction has used now() on a follower, and has then had to begin again.",
+	Hint:   "Begin the transaction at REPEATABLE READ, or without READ ONLY.",
+}
+
+// warnIfStartTimeChanged warns the client, once, if the batch may see another start time than earlier statements did.
+func (s *session) warnIfStartTimeChanged(b *batch) error {
+	if !s.txn.HasLostStartTime() || !s.callsTxnStartTime(&b.class) || s.txn.Status() != wire.InTx && !b.class.Multi {
 		return nil
 	}
 	if first := s.firstStatementKind(b); first == route.Commit || first == route.Rollback {
 		return nil
 	}
-	if use == txn.StartTimeFails {
-		return errStartTimeChanged
-	}
 	s.txn.Record().RecordStartTimeWarning()
 	s.clientOut.AppendMessage(s.serverConn, warningStartTimeChanged.AppendNotice)
 	return s.flushToClient()
+}
+
+// waitToKeepStartTime returns how long the batch should wait for its follower for the sake of now(), instead of moving.
+func (s *session) waitToKeepStartTime(b *batch) time.Duration {
+	switch {
+	case !s.txn.Record().UsedStartTime():
+		return 0
+	case s.callsTxnStartTime(&b.class):
+		return maxWaitForStartTime
+	}
+	return maxWaitToMove
 }
 
 // entryToKeepStartTime reports whether a batch that would take its transaction to the leader stays on the follower for the sake of

@@ -19,7 +19,6 @@ type followerState struct {
 	portalsMayRead   bool // an open cursor or portal may take a new snapshot whenever it runs
 	usedStartTime    bool // the client may have seen now()
 	startTimeChanged bool // and the transaction has moved since
-	needsLeader      bool // it has moved for a statement, and not for its follower's lag
 }
 
 type isolationKind uint8
@@ -95,32 +94,8 @@ func (r *Record) RecordStartTimeUse() { r.usedStartTime = true }
 // UsedStartTime reports whether RecordStartTimeUse has been called. No other server has that time.
 func (r *Record) UsedStartTime() bool { return r.usedStartTime }
 
-// RecordMoveForStatement is called before the transaction moves because a statement needs the leader.
-func (r *Record) RecordMoveForStatement() { r.needsLeader = true }
-
-// StartTimeUse says what happens to a statement that uses the transaction's start time.
-type StartTimeUse uint8
-
-// The values of StartTimeUse.
-const (
-	// StartTimeFails applies after a move for a follower's lag. A retry of the transaction would keep its start time.
-	StartTimeFails StartTimeUse = iota
-	// StartTimeWarns applies after a move for a statement. Every retry would move too, so an error would never go away.
-	StartTimeWarns
-	// StartTimeIsKept means that the client has not seen another value, or has been warned.
-	StartTimeIsKept
-)
-
-// StartTimeUse returns what happens to the next statement that uses the transaction's start time.
-func (t *Txn) StartTimeUse() StartTimeUse {
-	switch r := t.record; {
-	case r == nil || !r.startTimeChanged:
-		return StartTimeIsKept
-	case r.needsLeader:
-		return StartTimeWarns
-	}
-	return StartTimeFails
-}
+// HasLostStartTime reports whether the transaction has moved after the client may have seen its start time.
+func (t *Txn) HasLostStartTime() bool { return t.record != nil && t.record.startTimeChanged }
 
 // RecordStartTimeWarning is called when the client has been told that the start time has changed.
 func (r *Record) RecordStartTimeWarning() { r.startTimeChanged = false }
@@ -192,7 +167,8 @@ type Batch struct {
 	TakesSnapshot    bool  // its first statement takes a snapshot, unless it fails at once
 	ReadsAfterEnd    bool  // it may end the transaction, and then take a snapshot
 	LeavesReader     bool  // see Record.PortalsMayRead
-	Chains           bool  // it is a single COMMIT or ROLLBACK with AND CHAIN
+	MayUseSavepoints bool  // it may make, release or roll back to one
+	Chains           bool  // it is a single COMMIT or ROLLBACK with AND CHAIN, in a transaction that has not failed
 }
 
 // Outcome is what the server has reported about a batch.
@@ -225,8 +201,8 @@ func (t *Txn) RecordOnFollower(b *Batch, o *Outcome, policy *placement.Policy) {
 		if b.ReadsAfterEnd { // the follower was checked for that
 			r.policy, r.mayHaveSnapshot = policy, true
 		}
-	case o.Failed || t.Status() != wire.InTx: // statements before the error may have made a savepoint
-		r.incomplete = r.incomplete || o.FailedLate
+	case o.Failed || t.Status() != wire.InTx: // any rollback undoes the statements before the error, unless they have made a savepoint
+		r.incomplete = r.incomplete || o.FailedLate && b.MayUseSavepoints
 		r.hasSnapshot = r.hasSnapshot || b.TakesSnapshot && o.FailedAfterSnapshot
 	default:
 		r.AddBatch(b.Entry, o.Portals)

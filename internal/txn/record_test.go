@@ -110,31 +110,6 @@ func TestReplayOmitsWhatTheNextBatchReplaces(t *testing.T) {
 	}
 }
 
-func TestStartTimeUse(t *testing.T) {
-	use, move, need := (*Record).RecordStartTimeUse, (*Record).Replayed, (*Record).RecordMoveForStatement
-	for name, tt := range map[string]struct {
-		events []func(*Record)
-		want   StartTimeUse
-	}{
-		"move before the first use": {[]func(*Record){move, use}, StartTimeIsKept},
-		"move for lag":              {[]func(*Record){use, move}, StartTimeFails},
-		"move for a statement":      {[]func(*Record){use, need, move}, StartTimeWarns},
-		"after the warning":         {[]func(*Record){use, need, move, (*Record).RecordStartTimeWarning}, StartTimeIsKept},
-	} {
-		var x Txn
-		x.ExpectOnFollower("", eventualPolicy)
-		for _, event := range tt.events {
-			event(x.Record())
-		}
-		if got := x.StartTimeUse(); got != tt.want {
-			t.Errorf("%s: got %d, want %d", name, got, tt.want)
-		}
-		if x.RecordChainOnLeader(); x.StartTimeUse() != StartTimeIsKept {
-			t.Errorf("%s: it counts for the next transaction", name)
-		}
-	}
-}
-
 // The values that are read after a batch are not those at a savepoint within it.
 func TestValuesAreNotKnownBeforeLaterCommand(t *testing.T) {
 	computed, savepoint := Entry{kind: computedEntry, names: []string{"app.tenant"}}, CommandEntry("SAVEPOINT a")
@@ -154,5 +129,20 @@ func TestValuesAreNotKnownBeforeLaterCommand(t *testing.T) {
 		if r.SetValues("SELECT"); r.IsComplete() != tt.complete {
 			t.Errorf("batch %d: complete is %t", i, r.IsComplete())
 		}
+	}
+}
+
+func TestStartTimeIsLostOnlyAfterUse(t *testing.T) {
+	var x Txn
+	x.ExpectOnFollower("", eventualPolicy)
+	x.Record().Replayed()
+	if x.Record().RecordStartTimeUse(); x.HasLostStartTime() {
+		t.Error("a move before the first use counts")
+	}
+	if x.Record().Replayed(); !x.HasLostStartTime() {
+		t.Error("a move after the first use does not count")
+	}
+	if x.RecordChainOnLeader(); x.HasLostStartTime() {
+		t.Error("it counts for the next transaction")
 	}
 }
