@@ -3,6 +3,7 @@ package session_test
 import (
 	"crypto/md5"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,6 +11,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
@@ -80,7 +82,10 @@ func TestForcedUserChanges(t *testing.T) {
 		o := p.options
 		o.PolicyOf = forcedUserPolicy(now.role, now.password)
 		p.server.Configure(o)
-		p.resetLink(0) // the session needs a new server connection
+		eventually(t, "an empty pool", func() bool { // the session needs a new server connection
+			p.resetLink(0)
+			return !slices.ContainsFunc(p.pool.Stat(), func(g pool.Stat) bool { return g.Idle > 0 })
+		})
 		if got := queryString(t, conn, "SELECT current_user"); got != "app" {
 			t.Errorf("the open session is %s", got)
 		}

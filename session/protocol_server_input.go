@@ -273,6 +273,10 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 		s.respondToProxyHandledMessages()
 		return nil
 	}
+	if c.MayGetExtraReady() {
+		s.ensureServerWriteBuffer()
+		c.MarkEndOfCopy()
+	}
 	if st.Type == wire.Query && !(st.RejectedAsMalformed && st.Form == exchange.FormMaybeUnreadable) {
 		s.statements.Unnamed, s.statements.UnnamedTooLong = nil, false // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}

@@ -108,6 +108,18 @@ func TestStartTimeNeverChangesSilently(t *testing.T) {
 	expectWarning("select now()", false)
 }
 
+// A request can complete a savepoint command and then fail. A move must not restore the savepoints as they were before it.
+func TestSavepointCommandBeforeError(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, tenantSchema, nil)
+	r := p.dialRaw(t, nil)
+	startTxnOnFollower(t, p, r, query("set local app.t = 'a'"))
+	r.mustRun("savepoint s", "set local app.t = 'b'", "savepoint s")
+	r.exchange(messageTurn(parse("", "release s"), bind("", ""), execute("", 0), describeMsg('S', "missing"), sync))
+	r.mustRun("rollback to s")
+	r.expectRow("select current_setting('app.t') from pg_stat_get_backend_idset() limit 1", "a")
+}
+
 // An error resets the modes of a transaction before AND CHAIN copies them.
 func TestChainAfterErrorInString(t *testing.T) {
 	t.Parallel()

@@ -29,7 +29,7 @@ func (s *session) describeFollowerBatch(b *batch, entry txn.Entry) followerBatch
 		ReadsAfterEnd:    s.batchMayReadAfterTxnEnds(b),
 		LeavesReader:     s.batchMayLeaveReader(b),
 		Chains:           class.Chain && !class.Multi && s.txn.Status() == wire.InTx,
-		MayUseSavepoints: class.Multi && s.batchExecutes(b, func(c *route.Class) bool {
+		MayUseSavepoints: s.batchExecutes(b, func(c *route.Class) bool {
 			return c.Reason == route.ReasonSavepoint || c.Reason == route.ReasonUnreadable
 		}),
 	}}
@@ -43,7 +43,7 @@ func (s *session) recordFollowerBatch(done *followerBatch) error {
 	}
 	s.txn.RecordOnFollower(&done.Batch, &txn.Outcome{
 		Ended:  c.sawCommit || c.sawRollback && !done.onlySavepoints,
-		Failed: c.failed, FailedLate: c.stmtCompleted && c.class.Multi, FailedAfterSnapshot: c.failedAfterSnapshot,
+		Failed: c.failed, FailedLate: c.stmtCompleted, FailedAfterSnapshot: c.failedAfterSnapshot,
 		Portals: c.portalEvents(),
 	}, s.policy)
 	record := s.txn.Record()

@@ -96,7 +96,9 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 		patience = max(patience, maxWaitToMove)
 	}
 	if patience > 0 {
-		if current, err := s.isTxnFollowerCurrent(read, patience); current || err != nil {
+		start := time.Now()
+		current, err := s.isTxnFollowerCurrent(read, patience)
+		if s.txn.Record().RecordWait(time.Since(start)); current || err != nil {
 			return err
 		}
 	}

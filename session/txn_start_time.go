@@ -15,7 +15,7 @@ import (
 // a server when it first uses that time, and a transaction that has used it on a follower avoids moving. If it must move, the client
 // gets a warning at the next use. An error would fail transactions for a drained follower, or for a lock of their own that stops replay.
 
-// maxWaitForStartTime is like maxWaitToMove, for a batch that uses the start time again. The wait may be what stops the follower's
+// maxWaitForStartTime limits the sum of a transaction's waits to keep that time. A wait may be what stops the follower's
 // replay, so it is well below the lag at which a follower is dropped by default.
 const maxWaitForStartTime = 3 * time.Second
 
@@ -40,24 +40,25 @@ func (s *session) warnIfStartTimeChanged(b *batch) error {
 
 // waitToKeepStartTime returns how long the batch should wait for its follower for the sake of now(), instead of moving.
 func (s *session) waitToKeepStartTime(b *batch) time.Duration {
+	record := s.txn.Record()
 	switch {
-	case !s.txn.Record().UsedStartTime():
+	case !record.UsedStartTime():
 		return 0
 	case s.callsTxnStartTime(&b.class):
-		return maxWaitForStartTime
+		return maxWaitForStartTime - record.Waited()
 	}
-	return maxWaitToMove
+	return maxWaitToMove - record.Waited()
 }
 
 // entryToKeepStartTime reports whether a batch that would take its transaction to the leader stays on the follower for the sake of
-// now(), and returns what to record for it. It stays if it only reads and changes settings, and the transaction can still move later.
+// now(), and returns what to record for it. It stays if it only reads and changes local settings, and the transaction can still move later.
 func (s *session) entryToKeepStartTime(b *batch) (entry txn.Entry, stays bool) {
 	if !s.txn.Record().UsedStartTime() || !b.complete || b.size > maxSettingsBytes || s.wouldExceedSettingsLimit(&b.class) {
 		return entry, false
 	}
 	inOneString := b.class.Multi && slices.ContainsFunc(s.cycle.Steps, func(st step) bool { return st.Type == wire.Query })
 	stays = !s.batchExecutes(b, func(c *route.Class) bool {
-		return c.Kind != route.Read && (inOneString || c.Reason != route.ReasonSetting || c.Pin != route.PinNone)
+		return c.Kind != route.Read && (inOneString || c.Reason != route.ReasonSetting || c.Sets != "" || c.Pin != route.PinNone)
 	})
 	if inOneString {
 		return txn.ReadEntry(), stays && s.batchMayReadRows(b)

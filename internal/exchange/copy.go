@@ -29,6 +29,7 @@ func (x *Exchange) BeginCopyIn(in *wire.Buffer) (mustAbort bool) {
 			return true
 		}
 	}
+	x.syncInCopy = x.syncInCopy || len(x.Pending()) > 1
 	x.Steps, x.AwaitingSync = x.Steps[:x.pending+1], true
 	x.MarkQueued()
 	return false
@@ -37,6 +38,20 @@ func (x *Exchange) BeginCopyIn(in *wire.Buffer) (mustAbort bool) {
 // AbortCopyIn makes the server fail the COPY and end the session, as it would for that message (CopyGetData in
 // commands/copyfromparse.c). The proxy may have translated it to another type or to nothing, so it sends an empty one.
 func (x *Exchange) AbortCopyIn() { x.Out = wire.AppendEmpty(x.Out, x.copyAbortType) }
+
+// MayGetExtraReady reports whether the request's ReadyForQuery, which has just arrived, may be followed by others. A server ignores
+// a Sync only if the COPY reads it, and the error of a COPY does not tell how far it has read.
+func (x *Exchange) MayGetExtraReady() bool {
+	return x.copyFailed && !x.HasPending() && x.ClientBytesLeft == 0
+}
+
+// MarkEndOfCopy queues a message whose response shows that none follows. Until then, ReceiveReady drops them.
+func (x *Exchange) MarkEndOfCopy() {
+	x.copyFailed = false
+	x.ClosePortal(InternalName, Step{Purpose: PurposeEndOfCopy})
+	x.Sync()
+	x.MarkQueued()
+}
 
 // replaceMessageTypeInError rewrites an ErrorResponse whose text quotes a message type, such as 0x43, to quote typ instead.
 func replaceMessageTypeInError(typ byte, msg []byte) []byte {
@@ -58,6 +73,8 @@ func (x *Exchange) ForwardCopyData(in *wire.Buffer) (terminated bool, err error)
 		switch typ {
 		case wire.CopyDone, wire.CopyFail:
 			x.input = inputNormal
+		case wire.Sync:
+			x.syncInCopy = true
 		case wire.Terminate:
 			return true, nil
 		}

@@ -231,3 +231,27 @@ func TestCopyIn(t *testing.T) {
 		t.Errorf("sent %s, and the error is %q", typesOf(x.Out), got)
 	}
 }
+
+func TestFailedCopyMayAnswerEachSync(t *testing.T) {
+	for readies := 1; readies <= 2; readies++ {
+		x, in := ofClient("ES"), buffered(wire.AppendEmpty(nil, wire.CopyDone))
+		x.BeginCopyIn(in)
+		if _, err := x.ForwardCopyData(in); err != nil {
+			t.Fatal(err)
+		}
+		x.Track(Step{Type: wire.Sync})
+		x.ReceiveError(errorMessage("P0001", ""), nil)
+		x.SkipToSync(in, nil)
+		for range readies {
+			if _, err := x.ReceiveReady(readyMessage, nil); err != nil {
+				t.Fatal(err)
+			}
+			if x.MayGetExtraReady() {
+				x.MarkEndOfCopy()
+			}
+		}
+		if got := pendingTypes(x); got != "CS" {
+			t.Errorf("after %d ReadyForQuery messages, %q is pending", readies, got)
+		}
+	}
+}

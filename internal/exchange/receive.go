@@ -57,7 +57,7 @@ func (x *Exchange) Complete(typ byte, onConn *backend.Statements) {
 	}
 }
 
-// ReceiveReady ends the oldest step with a ReadyForQuery, and returns that step.
+// ReceiveReady ends the oldest step with a ReadyForQuery, and returns that step. But see MarkEndOfCopy.
 func (x *Exchange) ReceiveReady(msg []byte, onConn *backend.Statements) (*Step, error) {
 	if !x.HasPending() && x.input == inputSkip { // the Sync was forwarded among the data of a failed COPY
 		x.Steps, x.AwaitingSync = append(x.Steps, Step{Type: wire.Sync}), false
@@ -66,6 +66,8 @@ func (x *Exchange) ReceiveReady(msg []byte, onConn *backend.Statements) (*Step, 
 	switch {
 	case st == nil || len(msg) != wire.HeaderLen+1:
 		return nil, errors.New("unexpected ReadyForQuery")
+	case st.Purpose == PurposeEndOfCopy:
+		return st, nil
 	case !st.IsSimple() && st.Type != wire.Sync:
 		return nil, errors.New("ReadyForQuery before the end of a batch")
 	}
@@ -95,7 +97,7 @@ func (x *Exchange) ReceiveError(msg []byte, onConn *backend.Statements) (copyErr
 	case st.Type == wire.Parse: // even a failed Parse drops the old unnamed statement (exec_parse_message)
 		onConn.Unnamed = 0
 	}
-	if x.input != inputCopy {
+	if x.copyFailed = x.syncInCopy; x.input != inputCopy {
 		return nil
 	}
 	if x.input = inputNormal; x.copyAbortType != 0 && code == sqlstate.ProtocolViolation {

@@ -72,6 +72,7 @@ const (
 	PurposeSetApplicationName         // only sets application_name; the batch runs even if it fails
 	PurposeReadSettings               // queries the current values of settings
 	PurposeInternalQuery              // part of the proxy's own query; its errors are hidden from the client
+	PurposeEndOfCopy                  // see Exchange.MarkEndOfCopy
 	PurposeCheckResultType            // see Exchange.CheckResultType; Step.Off is the number of bytes that may be sent before its response
 )
 

@@ -3,6 +3,7 @@ package txn
 import (
 	"iter"
 	"slices"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -13,12 +14,13 @@ type followerState struct {
 	isolation        isolationKind
 	hasSnapshot      bool // a statement that is not recorded as a read has taken a snapshot
 	mayHaveSnapshot  bool
-	mayHaveRead      bool // the client may have seen rows of that snapshot, even in an error
-	computesSettings bool // a query has changed a setting beyond the transaction
-	hasHiddenState   bool // a statement may have made a local setting or opened a large object that the record lacks
-	portalsMayRead   bool // an open cursor or portal may take a new snapshot whenever it runs
-	usedStartTime    bool // the client may have seen now()
-	startTimeChanged bool // and the transaction has moved since
+	mayHaveRead      bool          // the client may have seen rows of that snapshot, even in an error
+	computesSettings bool          // a query has changed a setting beyond the transaction
+	hasHiddenState   bool          // a statement may have made a local setting or opened a large object that the record lacks
+	portalsMayRead   bool          // an open cursor or portal may take a new snapshot whenever it runs
+	usedStartTime    bool          // the client may have seen now()
+	startTimeChanged bool          // and the transaction has moved since
+	waited           time.Duration // for the follower, instead of moving
 }
 
 type isolationKind uint8
@@ -96,6 +98,12 @@ func (r *Record) UsedStartTime() bool { return r.usedStartTime }
 
 // HasLostStartTime reports whether the transaction has moved after the client may have seen its start time.
 func (t *Txn) HasLostStartTime() bool { return t.record != nil && t.record.startTimeChanged }
+
+// RecordWait is called when the transaction has waited for its follower, although it could have moved.
+func (r *Record) RecordWait(d time.Duration) { r.waited += d }
+
+// Waited returns the sum of those waits.
+func (r *Record) Waited() time.Duration { return r.waited }
 
 // RecordStartTimeWarning is called when the client has been told that the start time has changed.
 func (r *Record) RecordStartTimeWarning() { r.startTimeChanged = false }
@@ -175,7 +183,7 @@ type Batch struct {
 type Outcome struct {
 	Ended               bool // its command tags show that a transaction has ended
 	Failed              bool
-	FailedLate          bool // after one of its several statements had completed
+	FailedLate          bool // after one of its statements had completed
 	FailedAfterSnapshot bool // see FollowsSnapshot
 	Portals             iter.Seq[PortalEvent]
 }
