@@ -34,8 +34,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 	} else {
 		s.recordRead(s.serverConn.Node)
 	}
-	s.clientIn.Consume(s.cycle.BatchLen)
-	s.cycle.BatchLen = 0
+	s.cycle.ConsumeBatch(&s.clientIn)
 	s.releaseServerWriteBuffer()
 	s.pinConnForSessionState(&s.cycle.class) // state that the batch has created ends the session, after the response
 	s.discardConn()
@@ -45,8 +44,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 // forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 	s.txn.FinishBatch(s.cycle.ReadyStatus, s.cycle.failed)
-	s.clientIn.Consume(s.cycle.BatchLen)
-	s.cycle.BatchLen = 0
+	s.cycle.ConsumeBatch(&s.clientIn)
 	s.releaseServerWriteBuffer()
 	if err := s.flushToClient(); err != nil {
 		return err

@@ -241,8 +241,7 @@ func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, r
 }
 
 func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
-	s.clientIn.Consume(s.cycle.BatchLen)
-	s.cycle.BatchLen = 0
+	s.cycle.ConsumeBatch(&s.clientIn)
 	s.clientOut.AppendMessage(s.serverConn, appendResponse)
 	return s.sendReadyForQuery()
 }

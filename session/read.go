@@ -31,7 +31,7 @@ type readAttempts struct {
 	// leaderRetries counts the retries after the leader has denied the session's settings.
 	leaderRetries int
 
-	visibilityWait time.Duration    // time spent in vain waiting for commits to become visible on the leader
+	visibilityWait time.Duration    // total time of the waits for commits to become visible on the leader that have timed out
 	discarded      readplan.Attempt // a speculative attempt that could not be confirmed
 }
 

@@ -19,7 +19,7 @@ type followerBatch struct {
 func (s *session) describeFollowerBatch(b *batch, entry txn.Entry) followerBatch {
 	class, tookSnapshot := &b.class, s.txn.IsOpen() && s.txn.Record().TookSnapshot()
 	changesTxn := class.Multi || txn.ChangesState(class) || class.Reason == route.ReasonTransaction
-	hasQuery := slices.ContainsFunc(s.cycle.Steps, func(st step) bool { return st.Type == wire.Query }) // portals are always recorded
+	hasQuery := s.cycle.HasQuery() // portals are always recorded
 	return followerBatch{onlySavepoints: s.batchEndsOnlySavepoints(b), Batch: txn.Batch{
 		Entry:            entry,
 		Unrecorded:       changesTxn && hasQuery && entry.IsZero() && !txn.OnlyDeallocates(class),

@@ -2,7 +2,6 @@ package session
 
 import (
 	"encoding/binary"
-	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -56,7 +55,7 @@ func (s *session) entryToKeepStartTime(b *batch) (entry txn.Entry, stays bool) {
 	if !s.txn.Record().UsedStartTime() || !b.complete || b.size > maxSettingsBytes || s.wouldExceedSettingsLimit(&b.class) {
 		return entry, false
 	}
-	inOneString := b.class.Multi && slices.ContainsFunc(s.cycle.Steps, func(st step) bool { return st.Type == wire.Query })
+	inOneString := b.class.Multi && s.cycle.HasQuery()
 	stays = !s.batchExecutes(b, func(c *route.Class) bool {
 		return c.Kind != route.Read && (inOneString || c.Reason != route.ReasonSetting || c.Sets != "" || c.Pin != route.PinNone)
 	})

@@ -85,6 +85,11 @@ func (x *Exchange) Add(st Step) {
 	x.namesSettled = x.namesSettled && st.Type != wire.Parse && st.Type != wire.Close
 }
 
+// HasQuery reports whether the request has a Query message.
+func (x *Exchange) HasQuery() bool {
+	return slices.ContainsFunc(x.Steps, func(st Step) bool { return st.Type == wire.Query })
+}
+
 // Unsent returns the steps whose messages are not in Out yet.
 func (x *Exchange) Unsent() []Step { return x.Steps[x.unsent:] }
 

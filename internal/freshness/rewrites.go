@@ -14,7 +14,7 @@ import (
 // wait for every open transaction that had read the table on the same server. Dropping a table counts too, but only for reads that
 // name it. DDL that changes no row does not.
 //
-// A rewrite is found only if the database has had a relation map with that table. An outdated map will do.
+// A rewrite is found only if the database has had a relation map with that table. The map need not be current.
 
 // rewrites holds the end of the last rewrite of each table of one database.
 type rewrites struct {
