@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/clock"
 )
 
 // Options are the engine's settings; the zero value of each means its default.
@@ -145,9 +147,8 @@ func (e *Engine) stopLoops() {
 	}
 }
 
-// epoch is the origin of this package's timestamps, which are nanoseconds on the monotonic clock.
-// It lies just before the start of the process, so a timestamp of 0 can mean "none".
-var epoch = time.Now().Add(-time.Millisecond)
+// epoch is the origin of this package's timestamps, which are nanoseconds on the monotonic clock. A timestamp of 0 means "none".
+var epoch = clock.Origin
 
 // now returns the current monotonic time, in nanoseconds since just before the process started.
 func now() int64 { return int64(time.Since(epoch)) }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -52,35 +53,35 @@ func (s *session) handleClientHangUp() {
 	if s.hungUpAt == 0 {
 		s.hungUpAt = topology.Now()
 	}
-	if s.task == nil && s.onShortcut() {
+	if s.waiter.Task == nil && s.onShortcut() {
 		s.loop.Start(s)
 	}
-	s.waker().WakeOn(s.loop)
+	s.waiter.Waker().WakeOn(s.loop)
 }
 
 // checkClientDisconnect checks whether a client that has hung up is gone. It returns errSessionEnded if the
 // session must end, and otherwise the time of the next check, if one is needed.
-func (s *session) checkClientDisconnect() (recheckAt time.Time, err error) {
+func (s *session) checkClientDisconnect() (recheckAt topology.Instant, err error) {
 	switch remaining := halfCloseProbeDelay - topology.Now().Since(s.hungUpAt); {
 	case s.client.Dead():
 		if !s.canEndWithoutLosingWrite() {
-			return noDeadline, nil
+			return wait.Forever, nil
 		}
-		return noDeadline, errSessionEnded
+		return wait.Forever, errSessionEnded
 	// The proxy cannot send its test message to the client while a server message is only partly
 	// forwarded. Forwarding the rest of the server message detects a dead client just as well.
 	case s.hangUpProbed || s.cycle.ServerBytesLeft > 0:
-		return noDeadline, nil
+		return wait.Forever, nil
 	case remaining > 0:
-		return time.Now().Add(remaining), nil
+		return wait.After(remaining), nil
 	}
 	s.hangUpProbed = true
 	encoding, _ := s.reportedParam("server_encoding")
 	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", encoding))
 	if err != nil && s.canEndWithoutLosingWrite() {
-		return noDeadline, errSessionEnded
+		return wait.Forever, errSessionEnded
 	}
-	return noDeadline, nil
+	return wait.Forever, nil
 }
 
 // canEndWithoutLosingWrite reports whether the session can end now without losing a write that the server

@@ -3,10 +3,9 @@ package session
 import (
 	"crypto/subtle"
 	"slices"
-	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/backend"
-	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -27,18 +26,6 @@ func (s *Server) handleCancelRequest(packet []byte, done func()) {
 		return
 	}
 	s.forwardCancelToPeers(packet, done)
-}
-
-// serveCancelRequest executes a cancel request and waits until it has finished.
-func (s *session) serveCancelRequest(packet []byte) {
-	var done atomic.Bool
-	waker := s.waker()
-	s.srv.handleCancelRequest(packet, func() {
-		done.Store(true)
-		waker.Wake()
-	})
-	for !done.Load() && s.task.Wait(noDeadline)&reactor.Closed == 0 {
-	}
 }
 
 // Cancel cancels the running statement of the session that a complete CancelRequest packet
@@ -85,8 +72,8 @@ func (s *session) cancelQuery(retries int, done func()) {
 		}
 		return
 	}
-	s.cancelled = true
-	s.waker().Wake()
+	s.waiter.Cancelled = true
+	s.waiter.Wake()
 	c := s.serverConn
 	if c == nil {
 		done()
@@ -113,14 +100,11 @@ func (s *session) cancelQuery(retries int, done func()) {
 func (s *session) recordCancelRequestResult(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil
-	s.waker().Wake()
+	s.waiter.Wake()
 }
 
 // awaitCancelRequests waits until the server has received all cancel requests for c. It reports whether the event loop
 // has closed instead.
 func (s *session) awaitCancelRequests(c *backend.Conn) (closed bool) {
-	for c.Cancels > 0 && !closed {
-		closed = s.task.Wait(noDeadline)&reactor.Closed != 0
-	}
-	return closed
+	return c.Cancels > 0 && !s.waiter.Until(wait.Forever, func() bool { return c.Cancels == 0 })
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -60,7 +61,7 @@ func (s *session) detectTerminatedBackends() {
 // that session's idle home connection (the connection whose process ID the client received at
 // login). It returns when the server has begun to respond to every query, or after the timeout.
 func (s *session) queryIdleBackendsOfSessions(timeout time.Duration, sql func(*session) (string, bool)) {
-	waker, remaining := s.waker(), new(atomic.Int64)
+	waker, remaining := s.waiter.Waker(), new(atomic.Int64)
 	done := func() {
 		if remaining.Add(-1) == 0 {
 			waker.Wake()
@@ -85,11 +86,7 @@ func (s *session) queryIdleBackendsOfSessions(timeout time.Duration, sql func(*s
 			done()
 		}
 	}
-	for deadline := time.Now().Add(timeout); remaining.Load() > 0; {
-		if s.task.Wait(deadline)&(reactor.Deadline|reactor.Closed) != 0 {
-			return
-		}
-	}
+	s.waiter.Until(wait.After(timeout), func() bool { return remaining.Load() <= 0 })
 }
 
 // currentQueryText returns the start of the session's running statement, escaped for use in an SQL

@@ -6,11 +6,9 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"strconv"
-	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
-	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -132,10 +130,10 @@ func (s *session) authorizeCancelOrTerminateCall(b *batch) error {
 	}
 	signal := &cancelOrTerminateCall{SignalCall: call}
 	found := false
-	if !s.runInGoroutineAndWait(func() { found = s.srv.findClientToSignal(signal) }) {
+	if !s.waiter.ForGoroutine(&s.srv.background, func() { found = s.srv.findClientToSignal(signal) }) {
 		return errProxyShuttingDown
 	}
-	if s.cancelled {
+	if s.waiter.Cancelled {
 		return errCancelled
 	}
 	owner := signal.owner
@@ -293,26 +291,8 @@ func (s *session) cancelOrTerminateTargetClient() {
 	case signal.isLocal && signal.PID == s.pid: // the caller's own statement has already ended
 		s.terminated = s.terminated || signal.Terminate
 	case signal.isLocal:
-		s.runInGoroutineAndWait(func() { srv.SignalPID(signal.PID, signal.owner.Role, signal.Terminate) })
+		s.waiter.ForGoroutine(&s.srv.background, func() { srv.SignalPID(signal.PID, signal.owner.Role, signal.Terminate) })
 	default:
-		s.runInGoroutineAndWait(func() { srv.peerClients.SignalPID(srv.ctx, signal.PID, signal.owner.Role, signal.Terminate) })
+		s.waiter.ForGoroutine(&s.srv.background, func() { srv.peerClients.SignalPID(srv.ctx, signal.PID, signal.owner.Role, signal.Terminate) })
 	}
-}
-
-// runInGoroutineAndWait runs f in a goroutine and waits for it. It returns false if the event loop closes
-// first.
-func (s *session) runInGoroutineAndWait(f func()) bool {
-	var done atomic.Bool
-	waker := s.waker()
-	s.srv.background.Go(func() { // f ends with the server's context; Server.Close waits for it
-		f()
-		done.Store(true)
-		waker.Wake()
-	})
-	for !done.Load() {
-		if s.task.Wait(noDeadline)&reactor.Closed != 0 {
-			return false
-		}
-	}
-	return true
 }

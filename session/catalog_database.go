@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -71,32 +72,31 @@ func (s *session) awaitCatalog() {
 		if s.readClient() != nil {
 			return // readBatch will get the same error and clean up
 		}
-		s.cancelled = false
+		s.waiter.Cancelled = false
 	}
 	d, timeout := s.db, cmp.Or(time.Duration(s.srv.catalogWait.Load()), firstCatalogTimeout)
 	if d.LastLoad().Load == 0 && s.serverConn == nil && s.shouldAwaitFirstCatalog() {
-		s.awaitCatalogLoad(d.firstLoginAt.Add(timeout), func() bool { return d.LastLoad().Load != 0 })
+		s.awaitCatalogLoad(wait.At(d.firstLoginAt.Add(timeout)), func() bool { return d.LastLoad().Load != 0 })
 	}
-	if until := d.ResumedAt().Add(timeout); s.serverConn == nil && time.Now().Before(until) && s.shouldAwaitFirstCatalog() {
+	if until := wait.At(d.ResumedAt().Add(timeout)); s.serverConn == nil && !wait.HasPassed(until) && s.shouldAwaitFirstCatalog() {
 		s.awaitCatalogLoad(until, func() bool { return d.Catalog() != nil })
 	}
 	// Without a catalog a read counts as a write, and would wait until the write pause ends.
 	if s.srv.WritesPaused() && s.serverConn == nil {
-		s.awaitCatalogLoad(time.Now().Add(pausedCatalogTimeout), func() bool { return d.Catalog() != nil })
+		s.awaitCatalogLoad(wait.After(pausedCatalogTimeout), func() bool { return d.Catalog() != nil })
 	}
-	s.waiter().until(leaderSampleNeed, func(v *topology.View) bool {
+	s.waiter.ForView(wait.LeaderSample, func(v *topology.View) bool {
 		return d.Catalog() != nil || v.Leader != topology.NoLeader
-	}, time.Now().Add(s.srv.options().LeaderWait))
+	}, wait.After(s.srv.options().LeaderWait))
 }
 
 // awaitCatalogLoad waits until the done function returns true, the deadline passes, or the client
 // cancels. It calls done again after each catalog load.
-func (s *session) awaitCatalogLoad(deadline time.Time, done func() bool) {
-	w := catalogWaiter(s.waker())
+func (s *session) awaitCatalogLoad(deadline topology.Instant, done func() bool) {
+	w := catalogWaiter(s.waiter.Waker())
 	s.db.AddWaiter(w)
 	defer s.db.RemoveWaiter(w)
-	for !done() && !s.cancelled && s.task.Wait(deadline) == reactor.Woken {
-	}
+	s.waiter.Until(deadline, func() bool { return done() || s.waiter.Cancelled })
 }
 
 // catalogWaiter adapts a task's waker to definitions.Waiter.

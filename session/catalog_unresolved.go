@@ -6,8 +6,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -34,8 +36,8 @@ type unclassifiedStatements struct {
 	// addedInTxn is set if some of the statements ran in the current transaction. A catalog load
 	// can see that transaction's DDL only after the transaction ends.
 	addedInTxn bool
-	deadline   time.Time   // when to stop waiting for the catalog and query the server
-	timer      *time.Timer // wakes the session at the deadline
+	deadline   topology.Instant // when to stop waiting for the catalog and query the server
+	timer      *time.Timer      // wakes the session at the deadline
 }
 
 // unclassifiedStatementInfo records what was known about a statement when it ran, for classifying it again
@@ -108,7 +110,7 @@ func (s *session) saveUnclassifiedStatements() {
 	}
 	u.catalogLoad, u.addedInTxn = max(u.catalogLoad, s.db.AddWaiter(s)), false
 	if u.timer == nil {
-		u.deadline, u.timer = time.Now().Add(resolveTimeout), time.AfterFunc(resolveTimeout, s.NotifyLoadDone)
+		u.deadline, u.timer = wait.After(resolveTimeout), time.AfterFunc(resolveTimeout, s.NotifyLoadDone)
 	}
 	s.setPinReasons(s.pins | route.PinDefinition)
 }
@@ -141,8 +143,8 @@ func (s *session) classifyOversizedStatement(text string) {
 // though the client has sent nothing. Any goroutine may call it.
 func (s *session) NotifyLoadDone() {
 	s.postToLoop(func() {
-		if s.unresolvedOnLostConn != nil && s.task != nil {
-			s.waker().Wake()
+		if s.unresolvedOnLostConn != nil && s.waiter.Task != nil {
+			s.waiter.Wake()
 		} else {
 			s.loop.Start(s)
 		}
@@ -170,11 +172,11 @@ func (s *session) updateStateAfterCatalogReload() error {
 	u, load := s.unresolved, s.db.LastLoad()
 	// The alternative to waiting longer would be a pin for sequences, which does not end by itself.
 	awaitsSequences := u.mayCallNextval && s.wouldNextvalPin(u)
-	if load.Load < u.catalogLoad && (awaitsSequences || time.Now().Before(u.deadline)) {
+	if load.Load < u.catalogLoad && (awaitsSequences || !wait.HasPassed(u.deadline)) {
 		return nil
 	}
 	class := s.classifySavedStatements(u, load)
-	if class.Unseen != "" && time.Now().Before(u.deadline) {
+	if class.Unseen != "" && !wait.HasPassed(u.deadline) {
 		u.catalogLoad = load.Load + 1
 		s.db.LoadRelations(class)
 		return s.updateStateAfterCatalogReload()
@@ -214,7 +216,7 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, load *defin
 	read := 0
 	for text, info := range u.texts {
 		if read += len(text); read > BufferSize { // let other sessions run
-			s.task.Yield()
+			s.waiter.Yield()
 			read = 0
 		}
 		masked, _ := info.reading.MaskForCatalog([]byte(text)) // it was masked before
@@ -265,9 +267,9 @@ func (s *session) checkForLostSessionState() error {
 	defer s.db.RemoveWaiter(s)
 	var class *route.Class
 	for class == nil || class.Unseen != "" {
-		load, expired := s.db.LastLoad(), !time.Now().Before(u.deadline)
+		load, expired := s.db.LastLoad(), wait.HasPassed(u.deadline)
 		if load.Load < u.catalogLoad && !expired {
-			if s.task.Wait(u.deadline)&reactor.Closed != 0 {
+			if s.waiter.Park(u.deadline)&reactor.Closed != 0 {
 				return errProxyShuttingDown
 			}
 			continue

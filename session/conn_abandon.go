@@ -14,7 +14,7 @@ func (s *session) interruptConn(cause error) {
 	s.closeCause = cause
 	c.Hunted = c.Hunted || !s.batchMayCommit()
 	c.Interrupt()
-	s.waker().Wake() // the task may be waiting for something other than the connection
+	s.waiter.Wake() // the task may be waiting for something other than the connection
 }
 
 // abandonedCancelDelay returns how long the backend of the held connection may keep running after

@@ -10,6 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -63,7 +64,7 @@ func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, no
 // connectToLeaderWithRetry calls connect with the leader's node index. It retries for up to LeaderWait while
 // the leader is unreachable, and immediately if the leader has changed.
 func (s *session) connectToLeaderWithRetry(connect func(node int) error) error {
-	deadline := time.Now().Add(s.srv.options().LeaderWait)
+	deadline := wait.After(s.srv.options().LeaderWait)
 	for {
 		node, err := s.awaitLeader(deadline)
 		if err != nil {
@@ -76,13 +77,13 @@ func (s *session) connectToLeaderWithRetry(connect func(node int) error) error {
 		}
 		if errors.Is(err, errLeaderChanged) {
 			// A long wait for the former leader's pool must leave time to wait for the new leader.
-			deadline = deadline.Add(s.loop.Clock() - began)
+			deadline += topology.Instant(s.loop.Clock() - began)
 			continue
 		}
-		if !clienterr.IsUnreachable(err) || time.Now().After(deadline) {
+		if !clienterr.IsUnreachable(err) || wait.HasPassed(deadline) {
 			return clienterr.FromConnect(err)
 		}
-		s.task.Sleep(leaderRetryDelay)
+		s.waiter.Sleep(leaderRetryDelay)
 		if s.mustStopForShutdown() {
 			return errProxyShuttingDown
 		}
@@ -91,25 +92,25 @@ func (s *session) connectToLeaderWithRetry(connect func(node int) error) error {
 
 // awaitLeaderUntil waits until there is a leader that this proxy may write to, and returns its node
 // index. It fails at the deadline or if the client cancels.
-func (s *session) awaitLeaderUntil(deadline time.Time) (int, error) {
+func (s *session) awaitLeaderUntil(deadline topology.Instant) (int, error) {
 	hasLeader := func(v *topology.View) bool { return v.Leader != topology.NoLeader }
-	for s.waiter().until(leaderSampleNeed, hasLeader, deadline) {
+	for s.waiter.ForView(wait.LeaderSample, hasLeader, deadline) {
 		leader := s.srv.board.View().Leader
 		if _, ok := s.srv.leaderEpochIfWritable(leader); ok {
 			return leader, nil
 		}
-		if !time.Now().Before(deadline) {
+		if wait.HasPassed(deadline) {
 			return noNode, &wire.Error{
 				Code: sqlstate.CannotConnectNow, Message: "this proxy has no write lease",
 				Detail: fmt.Sprintf("The coordinator did not grant a write lease within %s.", s.srv.options().LeaderWait),
 				Hint:   "The statement was not run. Retry it shortly, or connect through another proxy.",
 			}
 		}
-		if s.task.Sleep(leaseRetryDelay); s.cancelled || s.mustStopForShutdown() {
+		if s.waiter.Sleep(leaseRetryDelay); s.waiter.Cancelled || s.mustStopForShutdown() {
 			break
 		}
 	}
-	if s.cancelled {
+	if s.waiter.Cancelled {
 		return noNode, errCancelled
 	}
 	return noNode, s.addClusterStateToError(&wire.Error{
@@ -159,15 +160,15 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	}
 	s.applyReadAcquireOptions(&request)
 	outdated := s.mayLackRoleChange(node)
-	c, err := g.Acquire(s.task, &request)
+	c, err := g.Acquire(s.waiter.Task, &request)
 	for err == nil && s.mustReplaceConn(c) {
 		g.Destroy(c)
 		if request.QueuedAt.IsZero() { // keep the place in the queue and the timeout, or others would take every new connection
 			request.QueuedAt = time.Now().Add(-s.loop.Since(start))
 		}
-		c, err = g.Acquire(s.task, &request)
+		c, err = g.Acquire(s.waiter.Task, &request)
 	}
-	if err != nil && (err == pool.ErrInterrupted || clienterr.IsUnreachable(err)) && s.waitsForFormerLeader() && !s.cancelled && !s.srv.graceExpired.Load() {
+	if err != nil && (err == pool.ErrInterrupted || clienterr.IsUnreachable(err)) && s.waitsForFormerLeader() && !s.waiter.Cancelled && !s.srv.graceExpired.Load() {
 		err = errLeaderChanged
 	}
 	s.queuedForLeader = noNode

@@ -30,7 +30,7 @@ func (s *session) checkLeaderAcceptsLogin(node int, loginErr error) error {
 	if !a.leaderLoginTrial.IsReusable(leaderLoginCacheTTL) {
 		a.leaderLoginTrial = s.srv.auth.StartTrialLoginToNode(leader, a.login)
 	}
-	if _, err := a.leaderLoginTrial.Wait(s.task); clienterr.IsLoginRefused(err) {
+	if _, err := a.leaderLoginTrial.Wait(s.waiter.Task); clienterr.IsLoginRefused(err) {
 		return &clienterr.CredentialLostError{Cause: err}
 	}
 	return loginErr

@@ -42,7 +42,7 @@ func (s *session) assignBackendToClient() error {
 		}
 	}
 	r.Within = homeConnTimeout
-	c, err := g.Acquire(s.task, &r)
+	c, err := g.Acquire(s.waiter.Task, &r)
 	switch {
 	case errors.Is(err, pool.ErrTimeout), err != nil && clienterr.IsUnreachable(err):
 		return nil
@@ -99,8 +99,8 @@ func (s *session) terminate() {
 	case !s.isBusy():
 		s.close(errTerminated)
 	case c == nil:
-		s.terminated, s.cancelled = true, true
-		s.waker().Wake()
+		s.terminated, s.waiter.Cancelled = true, true
+		s.waiter.Wake()
 	case s.closeCause == nil:
 		s.terminated = true
 		s.cancelInBackground(c)

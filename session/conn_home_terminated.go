@@ -125,5 +125,5 @@ func (s *session) finishBackendTerminationCheck(wasTerminated bool) {
 	if wasTerminated {
 		s.terminate()
 	}
-	s.waker().Wake()
+	s.waiter.Wake()
 }

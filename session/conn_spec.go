@@ -67,7 +67,7 @@ func (cache connSpecCache) intern(a *connSpec) *connSpec {
 // needed to acquire connections.
 func (s *session) initConnSpec(login backend.Login) {
 	s.connSpec = &connSpec{login: login, fingerprint: loginFingerprint(login.User, login.Params)}
-	s.shouldStopWaiting = func() bool { return s.cancelled || s.srv.graceExpired.Load() || s.waitsForFormerLeader() }
+	s.shouldStopWaiting = func() bool { return s.waiter.Cancelled || s.srv.graceExpired.Load() || s.waitsForFormerLeader() }
 	s.queuedForLeader = noNode
 	s.affinity.Seed = randomSeed()
 }

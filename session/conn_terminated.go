@@ -44,7 +44,7 @@ func (s *session) serverStillUp() bool {
 	login.Verify = s.srv.watcher.Verifier(c.Node)
 	login.Params = nil
 	up := false
-	s.task.Offload(func() {
+	s.waiter.Task.Offload(func() {
 		ctx, cancel := context.WithTimeout(s.srv.ctx, serverUpCheckTimeout)
 		defer cancel()
 		rows, err := backend.AskInternal(ctx, address, login, "SELECT "+buildNotRestartedCondition(c.Opened))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -106,7 +107,7 @@ func (s *session) readConsoleInput() error {
 		case s.terminated:
 			return errTerminated
 		}
-		s.task.Wait(noDeadline, reactor.Interest{Conn: s.client})
+		s.waiter.Park(wait.Forever, reactor.Interest{Conn: s.client})
 	}
 	return s.readClient()
 }
@@ -179,8 +180,8 @@ func (s *session) runConsoleCommand(c *Console, text string) (tables []Table, er
 	ctx, stop := context.WithCancel(s.srv.ctx)
 	defer stop()
 	var done atomic.Bool
-	user, waker := s.connSpec.login.User, s.waker()
-	s.cancelled = false
+	user, waker := s.connSpec.login.User, s.waiter.Waker()
+	s.waiter.Cancelled = false
 	s.srv.background.Add(1)
 	go func() { // ends when c.Run returns, soon after ctx ends; Server.Close waits for it
 		defer s.srv.background.Done()
@@ -189,8 +190,8 @@ func (s *session) runConsoleCommand(c *Console, text string) (tables []Table, er
 		tables, err = c.Run(ctx, user, text)
 	}()
 	for !done.Load() {
-		s.task.Wait(noDeadline)
-		if s.cancelled || s.terminated || s.client.HungUp() || s.srv.closing.Load() {
+		s.waiter.Park(wait.Forever)
+		if s.waiter.Cancelled || s.terminated || s.client.HungUp() || s.srv.closing.Load() {
 			stop()
 		}
 	}

@@ -181,7 +181,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 	switch {
 	case err != nil:
 		return false, err
-	case result.err != nil && s.cancelled:
+	case result.err != nil && s.waiter.Cancelled:
 		return false, result.err
 	case result.err != nil: // declare the cursor on the leader instead, where it may succeed: for example, statement_timeout does not limit a holdable cursor
 		return false, nil

@@ -123,7 +123,7 @@ func (s *session) readStartup() (wire.Startup, error) {
 				return wire.Startup{}, err
 			}
 		case wire.CancelRequestCode:
-			s.serveCancelRequest(packet)
+			s.waiter.ForCall(func(done func()) { s.srv.handleCancelRequest(packet, done) })
 			return wire.Startup{}, errSessionEnded
 		default:
 			startup, err := wire.ParseStartup(packet)

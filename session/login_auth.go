@@ -71,7 +71,7 @@ func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) 
 			r.Replication = login.PhysicalReplication
 		}
 	}
-	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.clientIn, Task: s.task, Loop: s.loop, Addr: s.remoteAddr(), Proxied: s.proxied}
+	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.clientIn, Task: s.waiter.Task, Loop: s.loop, Addr: s.remoteAddr(), Proxied: s.proxied}
 	if s.tlsBinding != nil {
 		client.Binding, client.VerifiableCert = s.tlsBinding.binding, s.tlsBinding.verifiable
 	}

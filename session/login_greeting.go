@@ -4,13 +4,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -118,7 +118,7 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 	}
 	g, dialed, fenced, err := s.readServerGreeting()
 	if err == nil && fenced { // the session would stay read-only on the next leader
-		if _, noLeader := s.awaitLeaderUntil(time.Now().Add(s.srv.options().LeaderWait)); noLeader == nil {
+		if _, noLeader := s.awaitLeaderUntil(wait.After(s.srv.options().LeaderWait)); noLeader == nil {
 			g, dialed, fenced, err = s.readServerGreeting()
 		}
 	}

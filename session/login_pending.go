@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -23,7 +24,7 @@ func (s *session) readFromUnauthenticatedClient() error {
 	s.trackUnauthenticatedClient()
 	defer s.untrackUnauthenticatedClient()
 	if !s.clientIn.Attached() { // wait for data first, so that a silent client occupies no input buffer
-		s.task.Wait(s.connectedAt.Add(s.srv.options().LoginTimeout), reactor.Interest{Conn: s.client})
+		s.waiter.Park(wait.At(s.connectedAt.Add(s.srv.options().LoginTimeout)), reactor.Interest{Conn: s.client})
 	}
 	return s.readClient()
 }

@@ -4,13 +4,13 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -118,20 +118,20 @@ func (s *session) appendLoginResponse(buf []byte, o *clientGreeting) []byte {
 // connectToAnyNodeWithRetry calls connect with the index of a usable node, preferably the leader. It retries for
 // up to LeaderWait while the node is unreachable.
 func (s *session) connectToAnyNodeWithRetry(connect func(node int) error) error {
-	deadline := time.Now().Add(s.srv.options().LeaderWait)
+	deadline := wait.After(s.srv.options().LeaderWait)
 	for {
 		hasUsableNode := func(v *topology.View) bool { return login.PickLeaderOrFollower(v) != noNode }
-		if !s.waiter().until(leaderSampleNeed, hasUsableNode, deadline) {
+		if !s.waiter.ForView(wait.LeaderSample, hasUsableNode, deadline) {
 			return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is available"})
 		}
 		err := connect(login.PickLeaderOrFollower(s.srv.board.View()))
 		if err == nil {
 			return nil
 		}
-		if !clienterr.IsUnreachable(err) && !errors.Is(err, errLeaderChanged) || time.Now().After(deadline) {
+		if !clienterr.IsUnreachable(err) && !errors.Is(err, errLeaderChanged) || wait.HasPassed(deadline) {
 			return clienterr.FromConnect(err)
 		}
-		if s.task.Sleep(leaderRetryDelay); s.srv.closing.Load() {
+		if s.waiter.Sleep(leaderRetryDelay); s.srv.closing.Load() {
 			return errProxyShuttingDown
 		}
 	}

@@ -69,7 +69,7 @@ func (ls *loopState) forgetNode(node int) bool {
 func (ls *loopState) wakeSessionsWaitingForFormerLeader() {
 	for x := range ls.sessions {
 		if x.serverConn == nil && x.waitsForFormerLeader() {
-			x.waker().Wake()
+			x.waiter.Wake()
 		}
 	}
 }

@@ -27,7 +27,7 @@ func (ls *loopState) closeIdleConnsToNode(node int) {
 	for x := range ls.sessions {
 		switch {
 		case x.serverConn == nil && x.waitsForFormerLeader():
-			x.waker().Wake()
+			x.waiter.Wake()
 		case x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil && !x.isBusy() && !x.txn.IsOpen():
 			x.interruptConn(errServerShuttingDown)
 		}

@@ -48,7 +48,7 @@ func (s *session) canRetryReadElsewhere(v *topology.View) bool {
 		return false
 	}
 	onShortcut := s.shortcut.stage == stageSent || s.shortcut.stage == stageSpeculating
-	retryable := onShortcut || s.task != nil && s.cycle.retryable && s.cycle.responseHeld
+	retryable := onShortcut || s.waiter.Task != nil && s.cycle.retryable && s.cycle.responseHeld
 	return retryable && (v.Leader != topology.NoLeader && !s.readOnly || readplan.HasAnyFollower(v, 0))
 }
 

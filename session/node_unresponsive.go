@@ -103,7 +103,7 @@ func (ls *loopState) closeUnresponsiveConns(node int) {
 	for x := range ls.sessions {
 		v := x.srv.board.View()
 		if x.serverConn == nil && int(x.queuedForLeader) == node && v.Nodes[node].Unreachable != 0 {
-			x.waker().Wake()
+			x.waiter.Wake()
 		}
 		if x.serverConn == nil || x.serverConn.Node != node || x.closeCause != nil || !x.shouldAbandonServerConn(v, now) {
 			continue

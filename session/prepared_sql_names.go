@@ -103,8 +103,8 @@ func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
 		for _, st := range s.statements.All() {
 			s.mergeClassOfExecuteTarget(c, st)
 		}
-		if s.statements.Len() > manyStatements && s.task != nil { // one batch can need this thousands of times
-			s.task.Yield()
+		if s.statements.Len() > manyStatements { // one batch can need this thousands of times
+			s.waiter.Yield()
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -123,7 +124,7 @@ func (s *session) readBatch() (batch, error) {
 		} else if err != nil {
 			return b, err
 		}
-		s.cancelled = false // ignore a cancel request that arrived before there was a query to cancel
+		s.waiter.Cancelled = false // ignore a cancel request that arrived before there was a query to cancel
 	}
 }
 
@@ -138,9 +139,9 @@ func (s *session) isClientStalledMidBatch() bool {
 	if s.client.Readable() {
 		return false
 	}
-	end := time.Now().Add(partialBatchTimeout)
+	end := wait.After(partialBatchTimeout)
 	for {
-		switch cause := s.task.Wait(end, reactor.Interest{Conn: s.client}); {
+		switch cause := s.waiter.Park(end, reactor.Interest{Conn: s.client}); {
 		case cause&(reactor.Ready|reactor.Closed) != 0:
 			return false
 		case cause&reactor.Deadline != 0:

@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
@@ -75,7 +76,7 @@ func (s *session) relayUntilResponseEnds() error {
 // awaitIO parks the task until a socket that the current request needs is ready. It returns an
 // error if the client has disconnected or the proxy is shutting down.
 func (s *session) awaitIO() (err error) {
-	server, recheckAt := s.serverConn.Net, noDeadline
+	server, recheckAt := s.serverConn.Net, wait.Forever
 	if s.client.HungUp() {
 		if recheckAt, err = s.checkClientDisconnect(); err != nil {
 			return err
@@ -84,11 +85,11 @@ func (s *session) awaitIO() (err error) {
 	cause := reactor.Cause(0)
 	switch {
 	case len(s.cycle.Sendable()) > 0:
-		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: server, Write: true})
+		cause = s.waiter.Park(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: server, Write: true})
 	case len(s.cycle.Out) == 0 && s.expectsClientInput():
-		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: s.client})
+		cause = s.waiter.Park(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: s.client})
 	default:
-		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server})
+		cause = s.waiter.Park(recheckAt, reactor.Interest{Conn: server})
 	}
 	if cause&reactor.Closed != 0 {
 		return errProxyShuttingDown

@@ -14,7 +14,7 @@ import (
 // with it, and their results arrive with its response.
 func (s *session) runBatch(b *batch, retryable bool) error {
 	c := &s.cycle
-	if s.cancelled { // cancelled while waiting for a connection
+	if s.waiter.Cancelled { // cancelled while waiting for a connection
 		return errCancelled
 	}
 	if s.onLeader && !s.mayContinueOnLeader() {

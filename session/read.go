@@ -156,8 +156,10 @@ func (s *session) handleAcquireError(node, attempt int, err error) error {
 		node == v.Leader && !backend.Unavailable(err) {
 		return clienterr.FromConnect(err)
 	}
-	if node == v.Leader && s.task.Sleep(leaderRetryDelay) != 0 && s.mustStopForShutdown() {
-		return errProxyShuttingDown
+	if node == v.Leader {
+		if s.waiter.Sleep(leaderRetryDelay); s.mustStopForShutdown() {
+			return errProxyShuttingDown
+		}
 	}
 	return nil
 }
@@ -176,8 +178,8 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	case c.responseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
-	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // for example, the follower has not yet replayed the creation of the session's role
-	case isSettingsSyncError(err) && s.settingsDenied && t.leaderRetries < maxLeaderAttempts-1 && !s.cancelled: // see prepareToRetrySettings
+	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.waiter.Cancelled: // for example, the follower has not yet replayed the creation of the session's role
+	case isSettingsSyncError(err) && s.settingsDenied && t.leaderRetries < maxLeaderAttempts-1 && !s.waiter.Cancelled: // see prepareToRetrySettings
 		t.leaderRetries++
 	default:
 		return false

@@ -9,6 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -143,10 +144,10 @@ func (s *session) startSimulatedRead(a *Advice, b *batch) {
 
 // Run implements reactor.Runner. It follows the plan, and records the outcome in the dry-run results.
 func (sim *simulatedRead) Run(t *reactor.Task) {
-	board, w := sim.cluster.srv.board, waiter{sim.cluster.srv, t, new(bool)}
+	board, w := sim.cluster.srv.board, wait.Waiter{Task: t, Cluster: &sim.cluster.srv.cluster}
 	d := sim.plan.Next(board.View(), topology.Now())
 	for ; d.Action == readplan.Await; d = sim.plan.Next(board.View(), topology.Now()) {
-		w.await(sim.plan.Wait())
+		w.ForPlan(sim.plan.Wait())
 	}
 	if d.Action != readplan.RunOnFollower {
 		sim.advice.Late++
@@ -196,9 +197,8 @@ const balancerCheckTimeout = time.Second
 // still lacks the session's write, the simulated read is counted as stale.
 func (b *roundRobinStalenessCheck) Run(t *reactor.Task) {
 	sampled := func(v *topology.View) bool { return v.Nodes[b.node].Sampled >= b.startedAt }
-	w := b.srv.watcher.AwaitTask(lagwatch.Need{Node: b.node}, sampled, t.Waker())
-	t.Wait(time.Now().Add(balancerCheckTimeout))
-	w.Cancel()
+	w := wait.Waiter{Task: t, Cluster: &b.srv.cluster}
+	w.ForView(lagwatch.Need{Node: b.node}, sampled, wait.After(balancerCheckTimeout))
 	if v := b.srv.board.View(); sampled(v) && !v.History.Covers(v.Nodes[b.node].Position, b.writtenPos) {
 		b.advice.Stale++
 		for _, e := range b.queries {

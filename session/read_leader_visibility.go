@@ -9,6 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -89,17 +90,17 @@ func (s *session) requireCommitsVisibleOnLeader(class *route.Class) (epoch uint6
 // awaitCommitsVisibleOnLeader waits until the commits that the session saw on followers are visible on
 // the leader, and returns the leader's epoch. After a timeout it also returns errNotVisibleOnLeader.
 func (s *session) awaitCommitsVisibleOnLeader(need lagwatch.Need) (epoch uint64, err error) {
-	deadline := time.Now().Add(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
+	deadline := wait.After(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
 	// First wait only for the leader's next MVCC snapshot. It usually shows that the commits are
 	// visible, unless a long transaction is running.
 	if need.Node != noNode && s.followerRead.HasSnapshot() {
 		now := topology.Now()
-		s.waiter().until(leaderSampleNeed, func(v *topology.View) bool {
+		s.waiter.ForView(wait.LeaderSample, func(v *topology.View) bool {
 			_, ok := memory.LeaderPositionSince(v, now)
 			return ok || s.leaderSnapshotCoversRead(v, &need)
 		}, deadline)
 	}
-	ok := !s.cancelled && s.waiter().until(need, func(v *topology.View) bool {
+	ok := !s.waiter.Cancelled && s.waiter.ForView(need, func(v *topology.View) bool {
 		return s.leaderSnapshotCoversRead(v, &need) || readplan.IsVisibleOnLeader(v, &need)
 	}, deadline)
 	if s.leaderSnapshotCoversRead(s.srv.board.View(), &need) {
@@ -107,10 +108,10 @@ func (s *session) awaitCommitsVisibleOnLeader(need lagwatch.Need) (epoch uint64,
 	}
 	v := s.srv.board.View()
 	if readplan.IsFollowerGone(v, &need) {
-		s.task.Sleep(commitVisibilityDelay)
+		s.waiter.Sleep(commitVisibilityDelay)
 	}
 	switch {
-	case s.cancelled:
+	case s.waiter.Cancelled:
 		return 0, errCancelled
 	case s.mustStopForShutdown():
 		return 0, errProxyShuttingDown

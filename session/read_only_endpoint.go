@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"net"
 	"slices"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -38,7 +38,7 @@ func (s *session) requireFollowerAtLogin() error {
 	isDecided := func(v *topology.View) bool {
 		return readplan.HasAnyFollower(v, 0) || !slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.State == topology.Unknown })
 	}
-	s.waiter().until(lagwatch.Need{Followers: true, Node: noNode}, isDecided, time.Now().Add(s.srv.options().LeaderWait))
+	s.waiter.ForView(lagwatch.Need{Followers: true, Node: noNode}, isDecided, wait.After(s.srv.options().LeaderWait))
 	if readplan.HasAnyFollower(s.srv.board.View(), 0) {
 		return nil
 	}

@@ -2,11 +2,11 @@ package session
 
 import (
 	"sync/atomic"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -80,7 +80,7 @@ func (s *session) chooseNode(read *readplan.Read) (routeDecision, error) {
 		if d := s.plan.Next(v, topology.Now()); d.Action != readplan.Await {
 			return s.applyDecision(v, &d)
 		}
-		if s.awaitPlan(); s.cancelled {
+		if s.awaitPlan(); s.waiter.Cancelled {
 			return routeDecision{}, errCancelled
 		}
 	}
@@ -90,15 +90,15 @@ func (s *session) chooseNode(read *readplan.Read) (routeDecision, error) {
 func (s *session) awaitPlan() {
 	switch w := s.plan.Wait(); w.Kind {
 	case readplan.ForLastAccess:
-		s.updateTokenWithPendingLSNs(deadlineAt(w.Until))
+		s.updateTokenWithPendingLSNs(max(1, w.Until))
 	case readplan.ForFollower:
 		start := topology.Now()
-		if !s.waiter().await(w) {
+		if !s.waiter.ForPlan(w) {
 			s.loopState.counts.FollowerWaitTimeouts++
 		}
 		s.loopState.counts.FollowerWaits.Observe(topology.Now().Since(start))
 	default:
-		s.waiter().await(w)
+		s.waiter.ForPlan(w)
 	}
 }
 
@@ -119,7 +119,7 @@ func (s *session) applyDecision(v *topology.View, d *readplan.Decision) (r route
 			Hint:   "Increase lsnproxy.wait, choose another lsnproxy.consistency, or set lsnproxy.fallback to leader.",
 		}
 	default:
-		r.node, err = s.awaitLeader(time.Now().Add(s.srv.options().LeaderWait))
+		r.node, err = s.awaitLeader(wait.After(s.srv.options().LeaderWait))
 		r.onLeader, r.view = true, s.srv.board.View()
 	}
 	return r, err
@@ -139,7 +139,7 @@ func (s *session) verifyReplayLSN(r *routeDecision) bool {
 	conn := s.serverConn
 	timeline := s.srv.board.View().Nodes[conn.Node].Position.Timeline
 	if s.followerMayHaveRestarted() {
-		if !s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
+		if !s.updateTokenWithPendingLSNs(wait.After(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
 			s.releaseConn()
 			return false
 		}

@@ -55,14 +55,14 @@ func (s *session) onShortcut() bool { return s.requestState != nil && s.shortcut
 
 // isBusy reports whether the session is serving a request, either in a task or directly on the
 // event loop (the shortcut).
-func (s *session) isBusy() bool { return s.task != nil || s.onShortcut() }
+func (s *session) isBusy() bool { return s.waiter.Task != nil || s.onShortcut() }
 
 // Try implements reactor.Prompt. It serves a simple read directly on the event loop (the shortcut).
 // The loop calls it when the client has sent data, or when the server has responded to such a read.
 // It returns false if a task must take over.
 func (s *session) Try() (done bool) {
 	switch {
-	case s.ended || s.task != nil:
+	case s.ended || s.waiter.Task != nil:
 		return true
 	case s.requestState != nil:
 		return s.shortcut.stage == stageSent && s.forwardShortcutResponse()
@@ -91,7 +91,7 @@ func (s *session) canContinueNormally() bool {
 
 // cancelledOrHungUp reports whether the client has cancelled the statement or closed its side of
 // the socket.
-func (s *session) cancelledOrHungUp() bool { return s.cancelled || s.client.HungUp() }
+func (s *session) cancelledOrHungUp() bool { return s.waiter.Cancelled || s.client.HungUp() }
 
 // readShortcutRequest reads the client's request, and reports whether it is a single read-only
 // statement for which a follower could be chosen without waiting.
@@ -100,7 +100,7 @@ func (s *session) readShortcutRequest() bool {
 	n, _ := s.client.TryRead(s.clientIn.Space()) // an error is ignored here, because the task's read will get it again
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
-	s.policy, s.cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
+	s.policy, s.waiter.Cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
 	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.chooseFollowerNoWait() {
 		s.shortcut = shortcutRead{}
 		return false

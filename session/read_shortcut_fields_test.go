@@ -26,7 +26,7 @@ func shortcutGuards(s *session) []any {
 // shortcutNonGuards returns all other fields, grouped by the reason why they need no guard.
 func shortcutNonGuards(s *session) map[string][]any {
 	return map[string][]any{
-		"tested by Try before the guards": {&s.ended, &s.task, &s.requestState},
+		"tested by Try before the guards": {&s.ended, &s.waiter.Task, &s.requestState},
 		"fixed after login": {
 			&s.srv, &s.loopState, &s.loop, &s.client, &s.connectedAt, &s.id, &s.authenticated, &s.loggedIn,
 			&s.pid, &s.cancelKey, &s.readOnlyEndpoint, &s.proxied, &s.user, &s.startupVariables, &s.shouldStopWaiting,
@@ -36,7 +36,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
 			&s.tracksReads, &s.affinity, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
 			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.excessBytes, &s.traffic,
-			&s.requestStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
+			&s.requestStart, &s.idleSince, &s.servingRequest, &s.waiter.Cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
 			&s.txnSettings, &s.epoch, &s.unresolved, &s.portalPurposes, &s.dryRunTxn,

@@ -6,6 +6,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -17,7 +18,7 @@ import (
 // validateSpeculativeRead waits until the plan of a speculative read has decided, and reports whether the response may be
 // forwarded.
 func (s *session) validateSpeculativeRead() bool {
-	for !s.cancelled {
+	for !s.waiter.Cancelled {
 		switch d := s.plan.Confirm(s.srv.board.View(), topology.Now(), s.shortcut.followerPos, s.lastRoute.view.Epoch); d.Action {
 		case readplan.Await:
 			s.awaitPlan()
@@ -56,7 +57,7 @@ const discardResponseTimeout = 50 * time.Millisecond
 // commit, and releases the connection. If the response is slow or unusual, it cancels the query and
 // discards the connection.
 func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
-	if len(s.cycle.Out) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
+	if len(s.cycle.Out) > 0 || !s.discardResponse(wait.After(discardResponseTimeout)) {
 		s.cancelInBackground(s.serverConn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
@@ -70,7 +71,7 @@ func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
 
 // discardResponse skips messages up to ReadyForQuery, and reports whether the server is then idle
 // and has reported no parameter change.
-func (s *session) discardResponse(deadline time.Time) bool {
+func (s *session) discardResponse(deadline topology.Instant) bool {
 	in, server := &s.serverConn.In, s.serverConn.Net
 	for skip := 0; ; {
 		n := min(skip, in.Len())
@@ -88,7 +89,7 @@ func (s *session) discardResponse(deadline time.Time) bool {
 			in.Consume(wire.HeaderLen + 1)
 			return idle
 		}
-		if s.task.Wait(deadline, reactor.Interest{Conn: server})&reactor.Closed != 0 || time.Now().After(deadline) {
+		if s.waiter.Park(deadline, reactor.Interest{Conn: server})&reactor.Closed != 0 || wait.HasPassed(deadline) {
 			return false
 		}
 		if n, err = server.TryRead(in.Space()); err != nil && err != reactor.ErrAgain {

@@ -7,6 +7,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -85,7 +86,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 // for one until the timeout Options.LeaderWait expires.
 func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error) {
 	err = s.connectToLeaderWithRetry(func(node int) (err error) {
-		conn, err = s.srv.pool.Dial(s.task, node, s.srv.board.View().Nodes[node].Address, login)
+		conn, err = s.srv.pool.Dial(s.waiter.Task, node, s.srv.board.View().Nodes[node].Address, login)
 		if err == nil && !s.recordLeaderEpoch(node) {
 			conn.Close()
 			err = errLeaderChanged
@@ -145,6 +146,6 @@ func (s *session) relayReplication(up, down *relayStream) error {
 			return errSessionEnded // a message may be partly relayed, so no error can be sent
 		}
 		interests := down.appendInterests(up.appendInterests(buf[:0]))
-		s.task.Wait(noDeadline, interests...)
+		s.waiter.Park(wait.Forever, interests...)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -107,6 +108,7 @@ type Server struct {
 	board    *topology.Board
 	watcher  *lagwatch.Watcher
 	stream   *walstream.Stream
+	cluster  wait.Cluster // the three fields above
 	catalogs *definitions.Keeper
 	log      *slog.Logger
 
@@ -193,6 +195,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.mu.lastPID = randomSeed() // random, to avoid the IDs of clients handed over from another process
 	s.watchForReplacedServers()
 	s.startWALStream()
+	s.cluster = wait.Cluster{Board: board, Watcher: watch, Stream: s.stream}
 	s.catalogs = definitions.New(s.ctx, definitions.Options{
 		Board: board, Watch: watch, Stream: s.stream, OnTemplateStatus: p.SetTemplate, Log: s.log,
 		MonitorLogin: func() backend.Login { return s.options().Monitor },
@@ -263,6 +266,7 @@ func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 // to.
 func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	x := &session{srv: s, loopState: ls, loop: ls.loop, client: client}
+	x.waiter.Cluster = &s.cluster
 	x.connSpec = emptyConnSpec
 	policy := &s.options().Policy
 	x.policy, x.basePolicy, x.sessionPolicy, x.tracksReads = policy, policy, policy, true

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -116,7 +117,7 @@ func (s *session) awaitResume(database string, outsideTxn bool) error {
 // a transaction.
 func (s *session) waitWhileBlocked(outsideTxn bool, isBlocked func() bool) (err error) {
 	for isBlocked() {
-		recheckAt := noDeadline
+		recheckAt := wait.Forever
 		switch {
 		case s.srv.isStopping() && outsideTxn:
 			return errProxyShuttingDown
@@ -130,14 +131,14 @@ func (s *session) waitWhileBlocked(outsideTxn bool, isBlocked func() bool) (err 
 			}
 		}
 		s.atBarrier = true
-		cause := s.task.Wait(recheckAt)
+		cause := s.waiter.Park(recheckAt)
 		s.atBarrier = false
 		switch {
 		case cause&reactor.Closed != 0:
 			return errProxyShuttingDown
 		case s.terminated:
 			return errTerminated
-		case s.cancelled:
+		case s.waiter.Cancelled:
 			return errCancelled
 		}
 	}
@@ -269,7 +270,7 @@ func (s *Server) wakePausedSessions() {
 	s.postToEachLoop(func(ls *loopState) {
 		for x := range ls.sessions {
 			if x.atBarrier {
-				x.waker().Wake()
+				x.waiter.Wake()
 			}
 		}
 	})

@@ -1,9 +1,9 @@
 package session
 
 import (
-	"time"
-
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // A write pause lets the leader be switched while reads continue. A request that may write, or that
@@ -97,12 +97,12 @@ func (s *session) shouldKeepWaitingForLeader() bool {
 
 // awaitLeader waits until there is a leader that this proxy may write to, and returns its node
 // index. It fails if the client cancels, and at the deadline unless writes are paused.
-func (s *session) awaitLeader(deadline time.Time) (int, error) {
+func (s *session) awaitLeader(deadline topology.Instant) (int, error) {
 	for {
 		node, err := s.awaitLeaderUntil(deadline)
 		if err == nil || !s.shouldKeepWaitingForLeader() {
 			return node, err
 		}
-		deadline = time.Now().Add(max(s.srv.options().LeaderWait, leaderRetryDelay))
+		deadline = wait.After(max(s.srv.options().LeaderWait, leaderRetryDelay))
 	}
 }

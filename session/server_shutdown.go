@@ -67,7 +67,7 @@ func (s *Server) drainClients(urgentAfter, grace time.Duration) {
 	s.postToEachLoop(func(ls *loopState) {
 		for x := range ls.sessions {
 			if x.dedicatedTask || x.atBarrier { // replication, console and paused sessions notice the shutdown only when woken
-				x.waker().Wake()
+				x.waiter.Wake()
 			}
 		}
 	})

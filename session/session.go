@@ -12,6 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -54,23 +55,13 @@ type session struct {
 
 // runState describes what the session is currently doing.
 type runState struct {
-	task              *reactor.Task  // nil while no task is running
+	waiter            wait.Waiter
 	dedicatedTask     bool           // a replication or console session, whose task runs until the session ends
 	atBarrier         bool           // the session is waiting for a pause or suspension to end (server_pause.go)
 	servingRequest    bool           // a request is in progress and has passed the check for a pause, so it may use a server
-	cancelled         bool           // a cancel request arrived while waiting for a connection or an LSN
 	noCursorBuffering bool           // the proxy failed to buffer the rows of one of the session's cursors (cursor_buffer.go)
 	noHandOver        bool           // the session must not be handed over to another process
 	dryRunTxn         dryRunLocation // where the transaction would run if dry-run mode were off (read_dry_run.go)
-}
-
-// waker returns the Waker of the session's task, or a Waker that does nothing if no task is
-// running.
-func (a *runState) waker() reactor.Waker {
-	if a.task == nil {
-		return reactor.Waker{}
-	}
-	return a.task.Waker()
 }
 
 // ioBuffers holds the data in transit between the client and the server.
@@ -101,26 +92,23 @@ type routeDecision struct {
 	cause *route.Cause // why the statement cannot run on a follower; nil for a read
 }
 
-// noDeadline makes Task.Wait wait without a timeout.
-var noDeadline time.Time
-
 // errSessionEnded ends a session without sending an error to the client.
 var errSessionEnded = clienterr.ErrDisconnect
 
 // Run implements reactor.Runner. The loop calls it when the client has just connected, or when the
 // client or the held server connection has sent data.
 func (s *session) Run(t *reactor.Task) {
-	if s.ended || s.task != nil { // both the client and the server connection may have triggered Run
+	if s.ended || s.waiter.Task != nil { // both the client and the server connection may have triggered Run
 		return
 	}
 	s.client.OnReady(nil)
 	if s.serverConn != nil {
 		s.serverConn.Net.OnReady(nil)
 	}
-	s.task = t
+	s.waiter.Task = t
 	s.acquireRequestState()
 	err := s.serveUntilIdle()
-	s.task = nil
+	s.waiter.Task = nil
 	if err != nil {
 		s.close(err)
 	}
@@ -149,8 +137,7 @@ func (s *session) serveUntilIdle() error {
 		if s.srv.drainUrgent.Load() && !s.txn.IsOpen() {
 			return errProxyShuttingDown
 		}
-		for s.checkingTermination && s.task.Wait(noDeadline)&reactor.Closed == 0 {
-		}
+		s.waiter.Until(wait.Forever, func() bool { return !s.checkingTermination })
 		if s.terminated {
 			return errTerminated
 		}
@@ -168,7 +155,7 @@ func (s *session) serveUntilIdle() error {
 			s.enterIdleState()
 			return nil
 		}
-		s.cancelled = false
+		s.waiter.Cancelled = false
 		if s.unresolvedOnLostConn != nil {
 			if err := s.checkForLostSessionState(); err != nil {
 				return err

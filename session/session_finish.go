@@ -2,8 +2,8 @@ package session
 
 import (
 	"errors"
-	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -177,7 +177,7 @@ func (s *session) updateToken() error {
 	v := s.srv.board.View()
 	if !isPlausibleCommitLSN(at, v.Nodes[node].Position.LSN) { // take the position from the leader's next health check
 		s.recordWrite(node)
-		s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait))
+		s.updateTokenWithPendingLSNs(wait.After(s.srv.options().LeaderWait))
 		return nil
 	}
 	written := lsn.Position{Timeline: v.TimelineOf(node), LSN: lsn.Normalize(at, v.Segment)}

@@ -10,7 +10,7 @@ var errInternal = clienterr.ErrInternal
 // Panicked is called by the reactor after a panic in the session's task, or in a read that the
 // event loop was serving for the session.
 func (s *session) Panicked(any) {
-	s.task = nil
+	s.waiter.Task = nil
 	s.abortAfterPanic()
 }
 
@@ -33,7 +33,7 @@ func (s *session) postToLoop(fn func()) bool {
 func (s *session) abortAfterPanic() {
 	s.srv.counters.Panics.Add(1)
 	// the client's socket has been detached from the loop for a hand-over to a new process
-	if s.task == nil && s.client.Loop() == nil {
+	if s.waiter.Task == nil && s.client.Loop() == nil {
 		_ = s.loop.Attach(s.client)
 	}
 	if s.atMessageBoundary() {
@@ -45,9 +45,9 @@ func (s *session) abortAfterPanic() {
 		s.serverConn.Net.OnReady(nil)
 		_ = s.serverConn.Net.Close()
 	}
-	if s.task != nil { // the waiting task ends the session when it finds the sockets closed
-		s.terminated, s.cancelled = true, true
-		s.waker().Wake()
+	if s.waiter.Task != nil { // the waiting task ends the session when it finds the sockets closed
+		s.terminated, s.waiter.Cancelled = true, true
+		s.waiter.Wake()
 		return
 	}
 	s.close(errInternal)
@@ -61,7 +61,7 @@ func (s *session) atMessageBoundary() bool {
 	case s.requestState == nil:
 		return true
 	case s.dedicatedTask: // replication and console sessions write directly, so midMessage is not maintained
-		return s.task == nil && s.serverConn == nil
+		return s.waiter.Task == nil && s.serverConn == nil
 	case s.onShortcut():
 		return !s.clientOut.HasCopy() // it holds any part of the response that did not fit in the socket
 	}

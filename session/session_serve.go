@@ -315,7 +315,7 @@ func (s *session) serveWrite(b *batch) error {
 		if isSettingsSyncError(err) && s.cycle.resetsConn {
 			attempt--
 		}
-		if !isSettingsSyncError(err) && !lost || s.cancelled || attempt == maxLeaderAttempts {
+		if !isSettingsSyncError(err) && !lost || s.waiter.Cancelled || attempt == maxLeaderAttempts {
 			return s.finishBatch(b, err)
 		}
 		s.clientOut.Reset(s.serverConn)

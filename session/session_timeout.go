@@ -209,7 +209,7 @@ func (s *session) endIdleSession(e *wire.Error) {
 // a commit that is cancelled while it waits for a synchronous standby reports success.
 func (s *session) abortRequest(e *wire.Error) {
 	s.logTimeout(e)
-	s.terminated, s.cancelled = true, true
+	s.terminated, s.waiter.Cancelled = true, true
 	s.lastInputAt = s.loop.Clock() // starts the grace period in which the client can read the error
 	s.cancelInBackground(s.serverConn)
 	s.interruptConn(e)

@@ -1,8 +1,6 @@
 package session
 
 import (
-	"time"
-
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
@@ -33,10 +31,10 @@ type consistencyState struct {
 // updateTokenWithPendingLSNs advances the session's token to cover the reads and writes whose
 // LSNs are not known yet. It waits for health checks of the nodes if necessary, and returns false
 // if the LSNs cannot be determined by the deadline.
-func (s *session) updateTokenWithPendingLSNs(deadline time.Time) bool {
+func (s *session) updateTokenWithPendingLSNs(deadline topology.Instant) bool {
 	m := &s.tokenState
 	return m.IsResolved() ||
-		s.waiter().until(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.PendingResolvedPredicate(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
+		s.waiter.ForView(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.PendingResolvedPredicate(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
 }
 
 // reportsTokens reports whether tokens are sent to the client.

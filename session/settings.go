@@ -405,11 +405,7 @@ func (s *session) handleSettingsChange() {
 		return
 	}
 	context := prepared.Context{Key: s.parseContext, PrivateKey: s.privateStatementKey(), Settings: s.settings.AtParse, DDLCount: s.db.ChangeCount()}
-	s.statements.ChangeSearchPath(context, func() {
-		if s.task != nil { // let other sessions run
-			s.task.Yield()
-		}
-	})
+	s.statements.ChangeSearchPath(context, s.waiter.Yield)
 }
 
 // statementSharingKey returns the parse context for a statement that is prepared now: a key that

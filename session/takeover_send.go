@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/sessionstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -110,7 +111,7 @@ func (s *session) handOver() error {
 		return s.reattachClient()
 	}
 	accepted := false
-	s.task.Offload(func() { accepted = (*s.srv.successor.Load())(s.client.Descriptor(), state) })
+	s.waiter.Task.Offload(func() { accepted = (*s.srv.successor.Load())(s.client.Descriptor(), state) })
 	if accepted {
 		s.loggedIn = false // do not log the hand-over as a disconnection
 		return errSessionEnded
@@ -143,8 +144,8 @@ const exportTokenTimeout = time.Second
 // session's reads and writes only through the token, so exportState first brings the token up to
 // date. ok is false if that is not possible now, or if the state is too large.
 func (s *session) exportState() (state []byte, ok bool) {
-	s.cancelled, s.policy = false, s.sessionPolicy
-	if s.followerRead.Node() != noNode && s.awaitLeaderBeforeTokenReport(&route.Class{Reason: route.ReasonDML}) != nil || !s.updateTokenWithPendingLSNs(time.Now().Add(exportTokenTimeout)) {
+	s.waiter.Cancelled, s.policy = false, s.sessionPolicy
+	if s.followerRead.Node() != noNode && s.awaitLeaderBeforeTokenReport(&route.Class{Reason: route.ReasonDML}) != nil || !s.updateTokenWithPendingLSNs(wait.After(exportTokenTimeout)) {
 		return nil, false
 	}
 	v := s.srv.board.View()

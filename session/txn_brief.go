@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -58,14 +60,14 @@ func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
 const spareConnTimeout = 500 * time.Millisecond
 
 // giveUpAt is a pool.Alternative that ends the wait for a connection at a given time.
-type giveUpAt time.Time
+type giveUpAt topology.Instant
 
 // Exists implements pool.Alternative.
-func (t giveUpAt) Exists() bool { return time.Now().After(time.Time(t)) }
+func (t giveUpAt) Exists() bool { return wait.HasPassed(topology.Instant(t)) }
 
 // giveUpSoon returns an Alternative that leaves time to open a connection, but not to wait for other clients.
 func (s *session) giveUpSoon() pool.Alternative {
-	return giveUpAt(time.Now().Add(cmp.Or(time.Duration(s.srv.spareWait.Load()), spareConnTimeout)))
+	return giveUpAt(wait.After(cmp.Or(time.Duration(s.srv.spareWait.Load()), spareConnTimeout)))
 }
 
 // onlyParsesOrCloses reports whether the proxy could respond to every message of the batch by

@@ -8,7 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -96,9 +98,9 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 		patience = max(patience, maxWaitToMove)
 	}
 	if patience > 0 {
-		start := time.Now()
+		start := topology.Now()
 		current, err := s.isTxnFollowerCurrent(read, patience)
-		if s.txn.Record().RecordWait(time.Since(start)); current || err != nil {
+		if s.txn.Record().RecordWait(topology.Now().Since(start)); current || err != nil {
 			return err
 		}
 	}
@@ -193,7 +195,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	record, conn := s.txn.Record(), s.serverConn
 	// The follower may have restarted between the session's last read there and the opening of this
 	// connection. In that case, first advance the token to cover that read.
-	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget()))
+	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(wait.After(s.policy.Budget()))
 	read := s.describeTxnRead()
 	r, err := s.chooseNode(&read)
 	if err != nil || r.why == placement.WhyStale {

@@ -1,11 +1,9 @@
 package session
 
 import (
-	"time"
-
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -34,13 +32,13 @@ func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
 			return s.endLostTxn(b)
 		}
 	}
-	for deadline, rejections := time.Now().Add(s.srv.options().LeaderWait), 0; s.txn.IsLost(); {
+	for deadline, rejections := wait.After(s.srv.options().LeaderWait), 0; s.txn.IsLost(); {
 		if err := s.recreateFailedTxn(b); isSettingsSyncError(err) {
 			rejections++
 		} else if err != nil {
 			return err
 		}
-		if s.txn.IsLost() && (s.cancelled || rejections == maxLeaderAttempts || time.Now().After(deadline) || s.task.Sleep(leaderRetryDelay)&reactor.Closed != 0) {
+		if s.txn.IsLost() && (s.waiter.Cancelled || rejections == maxLeaderAttempts || wait.HasPassed(deadline) || !s.waiter.Sleep(leaderRetryDelay)) {
 			return &errTxnAborted
 		}
 	}

@@ -64,7 +64,7 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 	movable, err := s.canMoveTxn(b)
 	if movable && (hadOpenPortal || record.HasParameters() || txn.CanStayOnFollower(class) && !stays && !s.wouldExceedSettingsLimit(class)) {
 		writesAfterEnd := class.Ends && s.batchExecutes(b, txn.FailsOnFollower)
-		if movable = writesAfterEnd || s.reserveLeaderConnWithin(maxWaitToMove); !movable && s.cancelled {
+		if movable = writesAfterEnd || s.reserveLeaderConnWithin(maxWaitToMove); !movable && s.waiter.Cancelled {
 			return none, errCancelled
 		} else if !movable {
 			record.MarkIncomplete() // a later move must not repeat the statement
@@ -219,7 +219,7 @@ func (s *session) beginTxnOnLeader(b *batch) error {
 			attempt--
 		}
 		s.discardConnAfterFailedBegin()
-		if (isSettingsSyncError(err) || isRecoverableConnLoss(err)) && !s.cancelled && attempt < maxLeaderAttempts {
+		if (isSettingsSyncError(err) || isRecoverableConnLoss(err)) && !s.waiter.Cancelled && attempt < maxLeaderAttempts {
 			continue
 		}
 		return s.clientErrorForFailedBegin(err)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -36,17 +37,17 @@ const maxWaitToMove = time.Second
 func (s *session) reserveLeaderConn() bool { return s.reserveLeaderConnWithin(0) }
 
 // reserveLeaderConnWithin is like reserveLeaderConn, but waits for other clients for the given time.
-func (s *session) reserveLeaderConnWithin(wait time.Duration) bool {
+func (s *session) reserveLeaderConnWithin(limit time.Duration) bool {
 	if s.reserved.conn != nil {
 		return true
 	}
 	leader := s.srv.board.View().Leader
-	if leader == topology.NoLeader || s.srv.WritesPaused() || wait == 0 && s.poolGroup(leader).FallbackLoad().Free <= 0 {
+	if leader == topology.NoLeader || s.srv.WritesPaused() || limit == 0 && s.poolGroup(leader).FallbackLoad().Free <= 0 {
 		return false
 	}
 	timeout := s.giveUpSoon()
-	if wait > 0 {
-		timeout = giveUpAt(time.Now().Add(wait))
+	if limit > 0 {
+		timeout = giveUpAt(wait.After(limit))
 	}
 	queue, brief := s.readQueue, s.briefUse
 	s.readQueue, s.briefUse = readQueue{usesShare: true, giveUp: giveUpIfPoolFull{s.poolGroup(leader), timeout}}, false

@@ -185,7 +185,7 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 			return nil
 		}
 		s.discardConnAfterFailedBegin()
-		if t.markNodeFailed(r.node); s.cancelled {
+		if t.markNodeFailed(r.node); s.waiter.Cancelled {
 			return errCancelled
 		}
 	}

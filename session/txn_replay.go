@@ -19,7 +19,7 @@ func (s *session) replayTxn(b *batch) error {
 		case err != nil:
 			return err
 		case s.txn.ServerStatus() == wire.InTx:
-		case s.cancelled:
+		case s.waiter.Cancelled:
 			return errCancelled
 		default:
 			return &connLostError{cause: errors.New("could not recreate the transaction")}

@@ -74,12 +74,12 @@ func (s *session) awaitStreamForCheck(timeout time.Duration, askLeader bool) {
 	if last := topology.Instant(timedOutAt.Load()); last != 0 && now.Since(last) < checkBackoff {
 		return
 	}
-	until, w := now+topology.Instant(timeout), s.waiter()
-	inTime := !askLeader || w.await(readplan.WaitForLeader(now, until))
+	until, w := now+topology.Instant(timeout), &s.waiter
+	inTime := !askLeader || w.ForPlan(readplan.WaitForLeader(now, until))
 	if need, decoded := s.latestKnownCommit(), s.srv.stream.Decoded(); inTime && decoded.Timeline == need.Timeline && decoded.LSN < need.LSN {
-		inTime = w.untilDecoded(lagwatch.Need{Node: noNode, Position: need, Flush: true}, deadlineAt(until))
+		inTime = w.ForStream(lagwatch.Need{Node: noNode, Position: need, Flush: true}, until)
 	}
-	if !inTime && !s.cancelled {
+	if !inTime && !s.waiter.Cancelled {
 		timedOutAt.Store(int64(topology.Now()))
 	}
 }

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -149,7 +149,7 @@ func (s *session) serveSnapshotImport(b *batch, follower int) error {
 // beginTxnAtSnapshot replays the transaction on a follower, however far that has replayed: the client has chosen its snapshot.
 func (s *session) beginTxnAtSnapshot(b *batch, follower int) error {
 	s.txn.StartMove()
-	s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait)) // the session may be leaving another follower
+	s.updateTokenWithPendingLSNs(wait.After(s.srv.options().LeaderWait)) // the session may be leaving another follower
 	s.readQueue, s.briefUse, s.tracksReads = readQueue{}, false, s.policy.Remembers() && s.tokenState.IsResolved()
 	conn, group, err := s.acquireConn(follower, false)
 	if err != nil {

@@ -6,11 +6,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
-	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -63,9 +65,9 @@ func (s *session) variableValue(name string) string {
 // token always covers the session's writes, or an error is returned. It covers the session's reads
 // if their WAL position can be found within the wait budget.
 func (s *session) updateTokenBeforeShow(b *batch) error {
-	wait := s.policy.Budget()
+	limit := s.policy.Budget()
 	if s.tokenState.HasPendingWrite() {
-		wait = s.srv.options().LeaderWait
+		limit = s.srv.options().LeaderWait
 	}
 	shows := slices.Contains(b.shownVariables, "token")
 	if shows && s.followerRead.Node() != noNode {
@@ -73,10 +75,10 @@ func (s *session) updateTokenBeforeShow(b *batch) error {
 			return err
 		}
 	}
-	if s.updateTokenWithPendingLSNs(time.Now().Add(wait)) || !s.tokenState.HasPendingWrite() || !shows {
+	if s.updateTokenWithPendingLSNs(wait.After(limit)) || !s.tokenState.HasPendingWrite() || !shows {
 		return nil
 	}
-	if s.cancelled {
+	if s.waiter.Cancelled {
 		return errCancelled
 	}
 	if err := s.checkForLostWrites(); err != nil || !s.tokenState.HasPendingWrite() {
@@ -232,10 +234,10 @@ func (s *session) importToken(text string) error {
 		return nil
 	}
 	v := s.srv.board.View()
-	for deadline := time.Now().Add(s.srv.options().LeaderWait); !anyNodeReachedToken(v, t); v = s.srv.board.View() {
-		leader, ok := s.waiter().leaderPosition(deadline)
-		mayWait := time.Now().Before(deadline) && !s.cancelled && !s.mustStopForShutdown()
-		if !ok && mayWait && s.task.Sleep(leaseRetryDelay)&reactor.Closed == 0 {
+	for deadline := wait.After(s.srv.options().LeaderWait); !anyNodeReachedToken(v, t); v = s.srv.board.View() {
+		leader, ok := s.awaitLeaderPosition(deadline)
+		mayWait := !wait.HasPassed(deadline) && !s.waiter.Cancelled && !s.mustStopForShutdown()
+		if !ok && mayWait && s.waiter.Sleep(leaseRetryDelay) {
 			continue // a new leader's first health check can come before the write lease
 		}
 		if s.srv.isFormerSystemID(t.System) { // token from the cluster before a cutover: the new leader has its writes, so use the leader's position
@@ -248,7 +250,7 @@ func (s *session) importToken(text string) error {
 		case v.System != 0 && t.System != v.System:
 			return reject("A token is valid only for the database system that issued it. Continue without the token.",
 				"The token belongs to database system %d, but this is database system %d.", t.System, v.System)
-		case !ok && s.cancelled:
+		case !ok && s.waiter.Cancelled:
 			return errCancelled
 		case !ok:
 			return &wire.Error{
@@ -413,4 +415,19 @@ func (s *session) applyHints(b *batch) error {
 		all = s.policy
 	}
 	return nil
+}
+
+// awaitLeaderPosition returns the leader's position from a health check that begins now. It returns false if there is none by the
+// deadline, or if the proxy has no write lease, so that other proxies may have a new leader.
+func (s *session) awaitLeaderPosition(deadline topology.Instant) (lsn.Position, bool) {
+	now := topology.Now()
+	s.waiter.ForPlan(readplan.WaitForLeader(now, deadline))
+	v := s.srv.board.View()
+	if _, sampled := memory.LeaderPositionSince(v, now); !sampled {
+		return lsn.Position{}, false
+	}
+	if _, ok := s.srv.leaderEpochIfWritable(v.Leader); !ok {
+		return lsn.Position{}, false
+	}
+	return v.Nodes[v.Leader].Position, true
 }

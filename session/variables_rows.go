@@ -3,11 +3,11 @@ package session
 import (
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -91,10 +91,10 @@ func (s *session) coverCommitsOfBatch() error {
 
 // awaitPendingLSNsDespiteCancel is for a wait after a completed statement. A cancel is then meant for a later one.
 func (s *session) awaitPendingLSNsDespiteCancel() {
-	deadline, cancelled := time.Now().Add(s.srv.options().LeaderWait), false
+	deadline, cancelled := wait.After(s.srv.options().LeaderWait), false
 	for again := true; again; {
-		cancelled, s.cancelled = cancelled || s.cancelled, false
-		again = !s.updateTokenWithPendingLSNs(deadline) && s.cancelled
+		cancelled, s.waiter.Cancelled = cancelled || s.waiter.Cancelled, false
+		again = !s.updateTokenWithPendingLSNs(deadline) && s.waiter.Cancelled
 	}
-	s.cancelled = s.cancelled || cancelled
+	s.waiter.Cancelled = s.waiter.Cancelled || cancelled
 }

@@ -1,9 +1,7 @@
 package session
 
 import (
-	"time"
-
-	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -27,10 +25,10 @@ func (s *session) scheduleCommitAckDelayForPeers() {
 // session's last commit. A cancel request does not end the wait, because the commit has happened.
 func (s *session) waitUntilPeersDetectThisProxy() {
 	announced := func(v *topology.View) bool { return v.Announced(topology.Now()) }
-	for now := topology.Now(); now < s.ackAfter && !announced(s.srv.board.View()); now = topology.Now() {
-		wait := s.srv.watcher.AwaitTask(lagwatch.Need{Leader: true, Node: noNode}, announced, s.waker())
-		cause := s.task.Wait(time.Now().Add(s.ackAfter.Since(now)))
-		if wait.Cancel(); cause&reactor.Closed != 0 {
+	for !wait.HasPassed(s.ackAfter) && !announced(s.srv.board.View()) {
+		registered := s.srv.watcher.AwaitTask(wait.LeaderSample, announced, s.waiter.Waker())
+		cause := s.waiter.Park(s.ackAfter)
+		if registered.Cancel(); cause&reactor.Closed != 0 {
 			break
 		}
 	}

@@ -2,9 +2,9 @@ package session
 
 import (
 	"bytes"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -97,7 +97,7 @@ func (s *session) recordReportedCommit() {
 // CHAIN does. If the client must get its token now, it waits for the commit's LSN.
 func (s *session) finishChainedCommit() {
 	if s.recordReportedCommit(); s.fetchesLSNAfterCommit() {
-		s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait))
+		s.updateTokenWithPendingLSNs(wait.After(s.srv.options().LeaderWait))
 	}
 }
 

@@ -171,7 +171,7 @@ func (ls *loopState) closeRevokedLeaderConns(epoch uint64) int {
 	remaining := 0
 	for x := range ls.sessions {
 		if x.serverConn == nil && x.waitsForFormerLeader() {
-			x.waker().Wake()
+			x.waiter.Wake()
 		}
 		if x.serverConn == nil || !x.onLeader || x.epoch >= epoch && x.mayContinueOnLeader() {
 			continue

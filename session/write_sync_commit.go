@@ -11,7 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -84,7 +86,7 @@ func (s *session) scanForSuppressedWarnings() {
 // synchronous standbys have the commits of the running batch.
 func (s *session) mustVerifyCommits() bool {
 	c := &s.cycle
-	return c.mayCommit && (s.cancelled || c.verifyCommits || s.txnMaySuppressWarnings) && s.srv.options().SyncCommits
+	return c.mayCommit && (s.waiter.Cancelled || c.verifyCommits || s.txnMaySuppressWarnings) && s.srv.options().SyncCommits
 }
 
 // reportsCommit reports whether the server message msg may tell the client that a transaction has
@@ -121,12 +123,12 @@ func (s *session) reportsCommit(msg, following []byte) (reports, known bool) {
 // awaitStandbyConfirmation waits until the synchronous standbys have all WAL that the leader has
 // flushed so far. It returns a connLostError if that cannot be shown in time.
 func (s *session) awaitStandbyConfirmation() error {
-	start := time.Now()
-	check := s.srv.standbyChecker.Request(s.serverConn.Node, s.waker().Wake)
+	start := topology.Now()
+	check := s.srv.standbyChecker.Request(s.serverConn.Node, s.waiter.Waker().Wake)
 	defer check.Withdraw()
 	for !check.Confirmed() {
-		limit := standbycheck.WaitLimit(s.cancelled, s.srv.options().LeaderWait)
-		if s.closeCause != nil || time.Since(start) >= limit || s.task.Wait(start.Add(limit))&reactor.Closed != 0 {
+		deadline := start + topology.Instant(standbycheck.WaitLimit(s.waiter.Cancelled, s.srv.options().LeaderWait))
+		if s.closeCause != nil || wait.HasPassed(deadline) || s.waiter.Park(deadline)&reactor.Closed != 0 {
 			return &connLostError{cause: errCommitUnconfirmed, endsSession: s.terminated}
 		}
 	}

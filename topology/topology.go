@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/clock"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -21,10 +22,8 @@ import (
 // about reads that ended before it began.
 type Instant int64
 
-var processStart = time.Now()
-
 // Now reads the monotonic clock.
-func Now() Instant { return Instant(time.Since(processStart)) }
+func Now() Instant { return Instant(time.Since(clock.Origin)) }
 
 // Since returns the time from the given earlier instant to i.
 func (i Instant) Since(earlier Instant) time.Duration { return time.Duration(i - earlier) }
