@@ -3,7 +3,6 @@ package session
 import (
 	"errors"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -100,38 +99,7 @@ func (s *session) canEndWithoutLosingWrite() bool {
 // laterInputMayWrite reports whether a client that is gone has sent anything after the current batch
 // that may write or commit. Input that does not fit in the buffer counts as a write.
 func (s *session) laterInputMayWrite() bool {
-	return s.cycle.ClientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() || s.bufferedInputHas(s.cycle.BatchLen, s.messageMayWrite)
-}
-
-// bufferedInputHas reports whether a whole message at or after an offset in the client's buffer matches.
-func (s *session) bufferedInputHas(offset int, matches func(typ byte, body []byte) bool) bool {
-	for data := s.clientIn.Bytes()[offset:]; ; {
-		typ, size, ok, err := exchange.ClientHeader(data)
-		if err != nil || !ok || size > len(data) || typ == wire.Terminate {
-			return false // a server would stop reading here
-		}
-		if matches(typ, wire.Body(data[:size])) {
-			return true
-		}
-		data = data[size:]
-	}
-}
-
-// readRemainingClientInput reads what a client that is gone has left in its socket. It returns false
-// if the buffer is full first.
-func (s *session) readRemainingClientInput() bool {
-	if !s.clientIn.Attached() {
-		s.clientIn.Attach(s.loop.Borrow())
-	}
-	for space := s.clientIn.Space(); len(space) > 0; space = s.clientIn.Space() {
-		n, _ := s.client.TryRead(space)
-		if n == 0 {
-			return true
-		}
-		s.clientIn.Filled(n)
-		s.traffic.Received += uint64(n)
-	}
-	return false
+	return s.cycle.ClientBytesLeft > 0 || s.front.BytesToSkip > 0 || !s.front.ReadRemaining() || s.front.HasMessage(s.cycle.BatchLen, s.messageMayWrite)
 }
 
 // messageMayWrite reports whether a client message that has not been added to a batch may be part of
@@ -147,25 +115,6 @@ func (s *session) messageMayWrite(typ byte, body []byte) bool {
 		return s.cycle.AwaitingSync && !isReadKind(s.cycle.class.Kind)
 	}
 	return true
-}
-
-// maxDiscardedOutput is how much output the proxy discards for a client that is gone, to reach the
-// client's remaining requests. PostgreSQL itself ends the session at the first write that fails.
-const maxDiscardedOutput = 1 << 20
-
-// writeToClient writes a response to the client. If the client is gone, the response is discarded
-// and the session continues, because the client may have sent more requests before it closed.
-func (s *session) writeToClient(data []byte) error {
-	_, err := s.client.Write(data)
-	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
-		if s.discardedOutput += len(data); s.discardedOutput <= maxDiscardedOutput {
-			return nil
-		}
-	}
-	if err != nil {
-		return errSessionEnded
-	}
-	return nil
 }
 
 // batchMayCommit reports whether the running batch may commit even if no client reads its response.

@@ -96,7 +96,7 @@ func (s *session) currentQueryText() string {
 	for i := range s.cycle.Steps {
 		switch st := &s.cycle.Steps[i]; {
 		case st.Type == wire.Query && s.cycle.BatchLen >= st.Off+st.Size && st.Size > 0:
-			text = wire.Body(s.clientIn.Bytes()[st.Off : st.Off+st.Size])
+			text = wire.Body(s.front.In.Bytes()[st.Off : st.Off+st.Size])
 		case st.Stmt != nil:
 			text = st.Stmt.Body
 		default:

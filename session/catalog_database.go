@@ -68,8 +68,8 @@ const (
 // wait briefly for the first load, or the first after the database was idle. It also waits while
 // there is no leader, because without a catalog or a leader not even reads can be served.
 func (s *session) awaitCatalog() {
-	if s.clientIn.Len() == 0 { // read the request first, so that it can be cancelled
-		if s.readClient() != nil {
+	if s.front.In.Len() == 0 { // read the request first, so that it can be cancelled
+		if s.front.Read() != nil {
 			return // readBatch will get the same error and clean up
 		}
 		s.waiter.Cancelled = false

@@ -17,7 +17,7 @@ import (
 // handleSettingsSyncError discards a connection on which the session's settings could not be
 // applied, and returns the server's error. The client's batch has not run.
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
-	s.clientOut.Reset(s.serverConn)
+	s.front.Out.Reset(s.serverConn)
 	s.releaseServerWriteBuffer()
 	s.cycle.ExpectSyncAfterProxyError(0)
 	s.abandonPendingMessages()
@@ -34,7 +34,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 	} else {
 		s.recordRead(s.serverConn.Node)
 	}
-	s.cycle.ConsumeBatch(&s.clientIn)
+	s.cycle.ConsumeBatch(&s.front.In)
 	s.releaseServerWriteBuffer()
 	s.pinConnForSessionState(&s.cycle.class) // state that the batch has created ends the session, after the response
 	s.discardConn()
@@ -44,7 +44,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 // forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 	s.txn.FinishBatch(s.cycle.ReadyStatus, s.cycle.failed)
-	s.cycle.ConsumeBatch(&s.clientIn)
+	s.cycle.ConsumeBatch(&s.front.In)
 	s.releaseServerWriteBuffer()
 	if err := s.flushToClient(); err != nil {
 		return err
@@ -93,7 +93,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	}
 	answered := c.Answered()
 	if c.responseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
-		s.clientOut.Reset(s.serverConn)
+		s.front.Out.Reset(s.serverConn)
 		c.MarkResponsesDiscarded()
 		answered = 0
 	}

@@ -128,7 +128,7 @@ func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
 	if b.class.Reason != route.ReasonCursor || s.syntax != sqltext.DefaultSyntax {
 		return r, false
 	}
-	typ, body, rest := cutMessage(s.clientIn.Bytes()[:b.size])
+	typ, body, rest := cutMessage(s.front.In.Bytes()[:b.size])
 	switch {
 	case typ == wire.Query:
 		r.text, rest, _ = wire.CString(body)
@@ -193,7 +193,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 		name: r.Name, declaration: string(r.text[r.Start:r.Query]),
 		description: result.description, rows: result.rows, size: result.size, route: s.lastRoute,
 	})
-	s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.notices...) })
+	s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.notices...) })
 	return true, s.respondToCursorRequest(r, nil, nil, "DECLARE CURSOR")
 }
 
@@ -241,8 +241,8 @@ func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, r
 }
 
 func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
-	s.cycle.ConsumeBatch(&s.clientIn)
-	s.clientOut.AppendMessage(s.serverConn, appendResponse)
+	s.cycle.ConsumeBatch(&s.front.In)
+	s.front.Out.AppendMessage(s.serverConn, appendResponse)
 	return s.sendReadyForQuery()
 }
 

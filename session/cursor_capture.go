@@ -29,16 +29,16 @@ type capturedResponse struct {
 // transaction.
 func (s *session) runAndCaptureResponse(request []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
-	in, savedCycle, unnamed := s.clientIn, s.cycle.replace(cycle{}), s.statements.Unnamed
-	s.clientIn, s.statements.Unnamed, s.capture = wire.Buffer{}, nil, result
+	in, savedCycle, unnamed := s.front.In, s.cycle.replace(cycle{}), s.statements.Unnamed
+	s.front.In, s.statements.Unnamed, s.capture = wire.Buffer{}, nil, result
 	defer func() {
 		s.cycle.releaseBuffers(s.loopState)
 		s.cycle.replace(savedCycle)
-		s.clientIn, s.statements.Unnamed, s.capture = in, unnamed, nil
-		s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
+		s.front.In, s.statements.Unnamed, s.capture = in, unnamed, nil
+		s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
 	}()
-	s.clientIn.Attach(request)
-	s.clientIn.Filled(len(request))
+	s.front.In.Attach(request)
+	s.front.In.Filled(len(request))
 	return result, s.serveNextBatch()
 }
 

@@ -1,10 +1,10 @@
 package session
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/handshake"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -30,19 +30,27 @@ type clientIdentity struct {
 // the first ReadyForQuery. Until the client has authenticated, the size of its messages is limited
 // and LoginTimeout applies.
 func (s *session) handleLogin() error {
-	_ = s.client.SetReadDeadline(s.connectedAt.Add(s.srv.options().LoginTimeout))
-	startup, err := s.readStartup()
+	h := &handshake.Handshake{
+		Client: &s.front, Addr: s.remoteAddr(), ConnectedAt: s.connectedAt, Deadline: s.connectedAt.Add(s.srv.options().LoginTimeout),
+		Options: s.srv.handshakeOptions, Pending: &s.loopState.pendingAuth, Log: s.srv.log, LogLimiter: &s.srv.logLimiter,
+	}
+	startup, cancelRequest, err := h.Run()
 	if err != nil {
 		return err
 	}
-	if err := s.negotiateProtocol(startup); err != nil {
-		return err
+	if cancelRequest != nil {
+		s.waiter.ForCall(func(done func()) { s.srv.handleCancelRequest(cancelRequest, done) })
+		return errSessionEnded
 	}
-	c, err := s.newLoginAttempt(startup)
+	s.proxied = h.Proxied
+	c, err := s.newLoginAttempt(h, startup)
 	if err != nil {
 		return err
 	}
-	if err = s.requireTLS(c); err == nil && !c.Console {
+	if s.srv.options().TLS.Require {
+		err = c.RequireTLS()
+	}
+	if err == nil && !c.Console {
 		err = s.awaitResumeBeforeAuth(c.Database)
 	}
 	if err == nil {
@@ -58,7 +66,6 @@ func (s *session) handleLogin() error {
 // admitClient starts a console, replication or ordinary session for an authenticated client.
 func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 	_ = s.client.SetReadDeadline(time.Time{})
-	s.tlsBinding = nil
 	if c.Console {
 		return s.serveConsole(startup)
 	}
@@ -88,96 +95,15 @@ func (s *session) backendLogin(startup wire.Startup, c *login.Attempt) backend.L
 	}
 }
 
-// readStartup handles encryption and cancel requests until it receives the StartupMessage, which it
-// returns.
-func (s *session) readStartup() (wire.Startup, error) {
-	if err := s.readProxyHeader(); err != nil {
-		return wire.Startup{}, err
+func (s *Server) handshakeOptions() handshake.Options {
+	o := s.options()
+	maxPending := defaultMaxPendingAuth
+	if o.Auth.Strangers > 0 {
+		maxPending = o.Auth.Strangers
+	} else if o.Clients > 0 {
+		maxPending = max(o.Clients/4, 1)
 	}
-	if err := s.handleDirectTLS(); err != nil {
-		return wire.Startup{}, err
-	}
-	seen := make(map[uint32]bool, 2)
-	for {
-		packet, err := s.readStartupPacket()
-		if err != nil {
-			return wire.Startup{}, err
-		}
-		code := wire.StartupCode(packet)
-		if seen[code] { // a repeated request is rejected as an unknown protocol version
-			return wire.Startup{}, unsupportedProtocolError(code)
-		}
-		switch code {
-		case wire.SSLRequestCode, wire.GSSENCRequestCode:
-			seen[code] = true
-			s.clientIn.Consume(len(packet))
-			if s.clientIn.Len() > 0 { // reject data that was sent before the proxy's response, since it is unencrypted (CVE-2021-23214)
-				return wire.Startup{}, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "received unencrypted data after SSL request"}
-			}
-			if code == wire.SSLRequestCode {
-				err = s.handleSSLRequest()
-			} else if _, err = s.client.Write([]byte{'N'}); err != nil {
-				err = errSessionEnded
-			}
-			if err != nil {
-				return wire.Startup{}, err
-			}
-		case wire.CancelRequestCode:
-			s.waiter.ForCall(func(done func()) { s.srv.handleCancelRequest(packet, done) })
-			return wire.Startup{}, errSessionEnded
-		default:
-			startup, err := wire.ParseStartup(packet)
-			s.clientIn.Consume(len(packet))
-			if err != nil {
-				return startup, &wire.Error{Code: sqlstate.ProtocolViolation, Message: err.Error()}
-			}
-			startup.User, startup.Database = truncateName(startup.User), truncateName(startup.Database)
-			return startup, nil
-		}
-	}
+	return handshake.Options{TLS: o.TLS, ProxyProtocolFrom: o.ProxyProtocolFrom, MaxPending: int64(maxPending)}
 }
 
-// readStartupPacket reads one start-up packet, which has no type byte. The packet stays in the
-// input buffer.
-func (s *session) readStartupPacket() ([]byte, error) {
-	for {
-		size, ok, err := wire.StartupLen(s.clientIn.Bytes())
-		if err != nil {
-			s.logUnexpectedProxyHeader()
-			return nil, errSessionEnded // probably another protocol: close without an error message, as PostgreSQL does
-		}
-		if ok && s.clientIn.Len() >= size {
-			return s.clientIn.Bytes()[:size], nil
-		}
-		if err := s.readFromUnauthenticatedClient(); err != nil {
-			return nil, err
-		}
-	}
-}
-
-// truncateName truncates name to PostgreSQL's identifier length, as ProcessStartupPacket does.
-func truncateName(name string) string { return name[:min(len(name), maxNameLen)] }
-
-// negotiateProtocol accepts protocol versions 3.0 to 3.2. It sends NegotiateProtocolVersion if the
-// client requests a newer minor version or any protocol option.
-func (s *session) negotiateProtocol(startup wire.Startup) error {
-	if startup.Version>>16 != 3 {
-		return unsupportedProtocolError(startup.Version)
-	}
-	version := min(startup.Version, wire.Version32)
-	if version == startup.Version && len(startup.Options) == 0 {
-		return nil
-	}
-	_, err := s.client.Write(wire.AppendNegotiate(nil, version, startup.Options))
-	if err != nil {
-		return errSessionEnded
-	}
-	return nil
-}
-
-func unsupportedProtocolError(version uint32) error {
-	return &wire.Error{
-		Code:    sqlstate.FeatureNotSupported,
-		Message: fmt.Sprintf("unsupported frontend protocol %d.%d: server supports 3.0 to 3.2", version>>16, version&0xffff),
-	}
-}
+const defaultMaxPendingAuth = 1000 // default limit on unauthenticated clients (Auth.Strangers) if Options.Clients is 0

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/handshake"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 )
 
@@ -27,3 +28,6 @@ func Inquire(ctx context.Context, address string, monitor backend.Login, lookup,
 func Memberships(ctx context.Context, address string, monitor backend.Login, user string) ([]string, error) {
 	return login.LookUpMemberships(ctx, address, monitor, user)
 }
+
+// TLS configures the encryption of client connections. The zero value disables TLS.
+type TLS = handshake.TLS

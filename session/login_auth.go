@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/handshake"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -43,9 +44,12 @@ func (p Policy) loginPolicy() login.Policy {
 }
 
 // sessionHost implements login.Host for a session.
-type sessionHost struct{ s *session }
+type sessionHost struct {
+	s         *session
+	handshake *handshake.Handshake
+}
 
-func (h sessionHost) ReadMore() error { return h.s.readFromUnauthenticatedClient() }
+func (h sessionHost) ReadMore() error { return h.handshake.Read() }
 func (h sessionHost) OnAnyNode(connect func(node int) error) error {
 	return h.s.connectToAnyNodeWithRetry(connect)
 }
@@ -56,7 +60,7 @@ func (h sessionHost) OnLeader(connect func(node int) error) error {
 
 // newLoginAttempt returns the login attempt for a startup packet. It fails if the startup parameter
 // "replication" has an invalid value.
-func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) {
+func (s *session) newLoginAttempt(h *handshake.Handshake, startup wire.Startup) (*login.Attempt, error) {
 	r := login.Request{User: startup.User, Database: startup.Database}
 	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {
 		r.Console = true
@@ -71,10 +75,8 @@ func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) 
 			r.Replication = login.PhysicalReplication
 		}
 	}
-	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.clientIn, Task: s.waiter.Task, Loop: s.loop, Addr: s.remoteAddr(), Proxied: s.proxied}
-	if s.tlsBinding != nil {
-		client.Binding, client.VerifiableCert = s.tlsBinding.binding, s.tlsBinding.verifiable
-	}
+	client := login.Client{Host: sessionHost{s, h}, Conn: s.client, In: &s.front.In, Task: s.waiter.Task, Loop: s.loop, Addr: s.remoteAddr(), Proxied: s.proxied}
+	client.Binding, client.VerifiableCert = h.Binding, h.Verifiable
 	return s.srv.auth.NewAttempt(client, r), nil
 }
 

@@ -93,7 +93,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	response := s.appendLoginResponse(buf[:0], o)
 	if tokens != nil {
 		authOKLen := len(wire.AppendAuthenticationOk(nil))
-		if err := s.writeToClient(response[:authOKLen]); err != nil { // drivers accept no notice before AuthenticationOk
+		if err := s.front.Write(response[:authOKLen]); err != nil { // drivers accept no notice before AuthenticationOk
 			return err
 		}
 		if err := s.setVariables(tokens); err != nil {
@@ -101,7 +101,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 		}
 		response = response[authOKLen:]
 	}
-	return s.writeToClient(response)
+	return s.front.Write(response)
 }
 
 // appendLoginResponse appends the messages from AuthenticationOk to the first ReadyForQuery.

@@ -87,12 +87,12 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 // prepared the statement earlier must not use the new version, and this session gets a new statement.
 func (s *session) handleChangedTypes(stmt *prepared.Statement, name, params, result string) {
 	s.serverConn.Statements.Expire(stmt.ID)
-	s.db.statements.Unregister(stmt)
+	s.statements.Registry().Unregister(stmt)
 	s.db.RecordDDL()
 	if s.statements.Named(name) != stmt {
 		return
 	}
-	own := s.db.statements.Acquire(stmt.ParseContext, stmt.Settings, stmt.Body, s.db.ChangeCount())
+	own := s.statements.Registry().Acquire(stmt.ParseContext, stmt.Settings, stmt.Body, s.db.ChangeCount())
 	own.StoreTypes(params, result, s.serverConn.DatabaseOID, s.statements.Len())
 	s.statements.Remember(name, own)
 	s.statements.SetParsedAt(name, s.cycle.parsedAt)

@@ -84,10 +84,10 @@ func (s *session) acquireStatementForParse(b *batch, mark string, text, body []b
 		followsExecute && (namesSetting(&b.class, "client_encoding") || namesSetting(&c.class, "client_encoding"))
 	if followsSet || key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
 		// Even within the session, the text may mean something else than at its last Parse.
-		stmt = s.db.statements.AcquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
+		stmt = s.statements.Registry().AcquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
 		return stmt, followsSet && stmt.Analyzed
 	}
-	return s.db.statements.Acquire(key+mark, settings, body, s.db.ChangeCount()), false
+	return s.statements.Registry().Acquire(key+mark, settings, body, s.db.ChangeCount()), false
 }
 
 // maxComparedPath is the longest search_path that is kept for a statement, or put into a query for it.

@@ -240,7 +240,7 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 	case st.Type == wire.Parse:
 		if st.Form == exchange.FormDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.Stmt, st.Form = s.db.statements.Acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), exchange.FormNormal
+			st.Stmt, st.Form = s.statements.Registry().Acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), exchange.FormNormal
 		}
 		if _, exists := connStmts.Own[st.Name]; !exists {
 			st.NameChange = exchange.NameAdded

@@ -4,15 +4,12 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
-	"github.com/lsnproxy/lsnproxy/internal/wait"
-	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -24,8 +21,6 @@ import (
 // because of a Flush or because it is too long to buffer, goes to the leader.
 
 const (
-	// BufferSize is the buffer size that sessions expect the I/O engine to use.
-	BufferSize = 16 << 10
 	// maxHeldBytes limits how many bytes of a batch or its response the proxy buffers so that it
 	// can retry the batch on another connection.
 	maxHeldBytes = 256 << 10
@@ -67,16 +62,16 @@ type batch struct {
 func (s *session) readBatch() (batch, error) {
 	b := batch{}
 	for {
-		if s.clientBytesToSkip > 0 {
-			if s.clientIn.Len() == 0 {
-				if err := s.readClient(); err != nil {
+		if s.front.BytesToSkip > 0 {
+			if s.front.In.Len() == 0 {
+				if err := s.front.Read(); err != nil {
 					return b, err
 				}
 			}
-			s.discardSkippedInput()
+			s.front.DiscardSkipped()
 			continue
 		}
-		data := s.clientIn.Bytes()[b.size:]
+		data := s.front.In.Bytes()[b.size:]
 		typ, size, ok, err := exchange.ClientHeader(data)
 		if exchange.MustFollowEarlierMessages(typ, ok, err) && b.size > 0 {
 			b.endsWithFlush = true
@@ -86,7 +81,7 @@ func (s *session) readBatch() (batch, error) {
 			return b, err
 		}
 		if ok && exchange.IsCopyMessage(typ) {
-			s.clientBytesToSkip = size
+			s.front.BytesToSkip = size
 			continue
 		}
 		if ok && (typ == wire.Parse || typ == wire.Bind) {
@@ -97,7 +92,7 @@ func (s *session) readBatch() (batch, error) {
 				b.endsWithFlush = true
 				return b, nil
 			}
-			data = s.clientIn.Bytes()[b.size:] // both may have read more
+			data = s.front.In.Bytes()[b.size:] // both may have read more
 		}
 		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.IsFull() || ok && b.mustBeCutBefore(typ) {
 			return b, nil
@@ -116,71 +111,15 @@ func (s *session) readBatch() (batch, error) {
 			}
 			continue
 		}
-		if b.size > 0 && b.size >= maxHeldBytes || b.needsServer && s.isClientStalledMidBatch() {
+		if b.size > 0 && b.size >= maxHeldBytes || b.needsServer && s.front.IsStalled() {
 			return b, nil
 		}
-		if err := s.growBufferAndReadClient(b.size + max(size, wire.HeaderLen)); err == errSessionEnded && s.cycle.hasExecute {
+		if err := s.front.GrowAndRead(b.size + max(size, wire.HeaderLen)); err == errSessionEnded && s.cycle.hasExecute {
 			return b, nil // the client is gone, but an Execute of COMMIT needs no Sync
 		} else if err != nil {
 			return b, err
 		}
 		s.waiter.Cancelled = false // ignore a cancel request that arrived before there was a query to cancel
-	}
-}
-
-// partialBatchTimeout is how long the proxy waits for the rest of a batch before it forwards the
-// first part. It exceeds the usual network delay between two packets.
-const partialBatchTimeout = 250 * time.Millisecond
-
-// isClientStalledMidBatch reports whether the client sends nothing for partialBatchTimeout in the middle of a
-// batch. The client may be waiting for an error, which a server reports without waiting for the
-// Sync.
-func (s *session) isClientStalledMidBatch() bool {
-	if s.client.Readable() {
-		return false
-	}
-	end := wait.After(partialBatchTimeout)
-	for {
-		switch cause := s.waiter.Park(end, reactor.Interest{Conn: s.client}); {
-		case cause&(reactor.Ready|reactor.Closed) != 0:
-			return false
-		case cause&reactor.Deadline != 0:
-			return true
-		}
-	}
-}
-
-// growBufferAndReadClient grows the client's input buffer to at least the given size, and then reads from
-// the client.
-func (s *session) growBufferAndReadClient(minSize int) error {
-	if s.clientIn.Attached() && minSize > s.clientIn.Cap() {
-		s.updateExcessBytes(minSize)
-		s.releaseBuffer(s.clientIn.Swap(make([]byte, roundUpBufferSize(minSize))))
-	}
-	if s.clientIn.Attached() && len(s.clientIn.Space()) == 0 {
-		s.releaseBuffer(s.clientIn.Swap(make([]byte, 2*s.clientIn.Cap())))
-	}
-	return s.readClient()
-}
-
-// roundUpBufferSize rounds n up to a power of two that is at least twice BufferSize. A buffer for one
-// very long message is not rounded that far.
-func roundUpBufferSize(n int) int {
-	if n > sessionShare {
-		return n + BufferSize
-	}
-	size := 2 * BufferSize
-	for size < n {
-		size *= 2
-	}
-	return size
-}
-
-// releaseBuffer returns a standard-size buffer to the event loop's pool. Larger buffers are left to
-// the garbage collector.
-func (s *session) releaseBuffer(mem []byte) {
-	if cap(mem) == BufferSize {
-		s.loop.Return(mem)
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 // batch that was forwarded before it was complete.
 func (s *session) forwardClientInput() error {
 	c := &s.cycle
-	if s.clientIn.Len() == 0 || s.hasPartialMessage() {
-		if err := s.growBufferAndReadClient(s.clientBytesNeeded()); err != nil {
+	if s.front.In.Len() == 0 || s.hasPartialMessage() {
+		if err := s.front.GrowAndRead(s.clientBytesNeeded()); err != nil {
 			return err
 		}
 	}
@@ -26,17 +26,17 @@ func (s *session) forwardClientInput() error {
 	s.ensureServerWriteBuffer()
 	switch {
 	case c.ClientBytesLeft > 0:
-		n := min(c.ClientBytesLeft, s.clientIn.Len())
-		s.cycle.Out = append(s.cycle.Out, s.clientIn.Bytes()[:n]...)
+		n := min(c.ClientBytesLeft, s.front.In.Len())
+		s.cycle.Out = append(s.cycle.Out, s.front.In.Bytes()[:n]...)
 		c.ClientBytesLeft -= n
-		s.scanLongQueryChunk(s.clientIn.Bytes()[:n])
-		s.clientIn.Consume(n)
+		s.scanLongQueryChunk(s.front.In.Bytes()[:n])
+		s.front.In.Consume(n)
 		return nil
-	case s.clientBytesToSkip > 0:
-		s.discardSkippedInput()
+	case s.front.BytesToSkip > 0:
+		s.front.DiscardSkipped()
 		return nil
 	case c.IsCopying():
-		terminated, err := c.ForwardCopyData(&s.clientIn)
+		terminated, err := c.ForwardCopyData(&s.front.In)
 		if terminated {
 			return errSessionEnded
 		}
@@ -50,11 +50,11 @@ func (s *session) forwardClientInput() error {
 // can be processed: the whole message, the prefix of a long message, or only the header of streamed
 // data.
 func (s *session) clientBytesNeeded() int {
-	typ, size, ok, _ := wire.Header(s.clientIn.Bytes())
+	typ, size, ok, _ := wire.Header(s.front.In.Bytes())
 	switch {
-	case !ok || s.cycle.ClientBytesLeft > 0 || s.clientBytesToSkip > 0 || s.cycle.IsCopying():
+	case !ok || s.cycle.ClientBytesLeft > 0 || s.front.BytesToSkip > 0 || s.cycle.IsCopying():
 		return wire.HeaderLen
-	case s.mustStreamMessage(s.clientIn.Bytes(), typ, size):
+	case s.mustStreamMessage(s.front.In.Bytes(), typ, size):
 		return min(size, longMessagePrefix)
 	}
 	return size
@@ -64,19 +64,12 @@ func (s *session) clientBytesNeeded() int {
 // streamed.
 const longMessagePrefix = BufferSize / 2
 
-// discardSkippedInput drops the buffered bytes of a client message that is being skipped.
-func (s *session) discardSkippedInput() {
-	n := min(s.clientBytesToSkip, s.clientIn.Len())
-	s.clientIn.Consume(n)
-	s.clientBytesToSkip -= n
-}
-
 // forwardRestOfBatch forwards the newly buffered messages of a batch whose Sync has not arrived yet.
 func (s *session) forwardRestOfBatch() error {
 	var b batch
 	flush := false
 	for !b.complete && !flush {
-		data := s.clientIn.Bytes()[b.size:]
+		data := s.front.In.Bytes()[b.size:]
 		typ, size, ok, err := exchange.ClientHeader(data)
 		if exchange.MustFollowEarlierMessages(typ, ok, err) && !s.cycle.IsSkipping() && s.cycle.HasPending() {
 			flush = true
@@ -93,8 +86,8 @@ func (s *session) forwardRestOfBatch() error {
 				break
 			}
 			if s.cycle.IsSkipping() || exchange.IsCopyMessage(typ) {
-				s.clientBytesToSkip = size
-				s.discardSkippedInput()
+				s.front.BytesToSkip = size
+				s.front.DiscardSkipped()
 				return nil
 			}
 			return s.forwardLongMessage(typ, size)
@@ -102,7 +95,7 @@ func (s *session) forwardRestOfBatch() error {
 		switch {
 		case s.cycle.IsSkipping() && typ != wire.Sync && typ != wire.Terminate:
 			b.size += size
-			s.clientIn.Consume(b.size) // after an error, the server would ignore the message too
+			s.front.In.Consume(b.size) // after an error, the server would ignore the message too
 			b.size = 0
 		case typ == wire.Flush && size == wire.HeaderLen:
 			b.size += size
@@ -123,7 +116,7 @@ func (s *session) forwardRestOfBatch() error {
 	if flush || !b.complete && s.cycle.IsFull() {
 		s.cycle.Flush()
 	}
-	s.clientIn.Consume(b.size)
+	s.front.In.Consume(b.size)
 	s.cycle.AwaitingSync = !b.complete
 	s.respondToProxyHandledMessages()
 	return s.flushUnlessEarly()
@@ -133,7 +126,7 @@ func (s *session) forwardRestOfBatch() error {
 // to buffer or to store. A long Query, Parse or FunctionCall is not classified and counts as a write. A long
 // Parse also pins the session to its connection, because no other connection has the statement.
 func (s *session) forwardLongMessage(typ byte, size int) error {
-	data := s.clientIn.Bytes()
+	data := s.front.In.Bytes()
 	data = data[:min(size, len(data))]
 	s.cycle.forwardedBytes += size
 	st := step{Type: typ}
@@ -200,7 +193,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	if typ == wire.Query {
 		s.beginScanningLongQuery(data[wire.HeaderLen:])
 	}
-	s.clientIn.Consume(len(data))
+	s.front.In.Consume(len(data))
 	s.cycle.hasBind, s.cycle.hasExecute = true, typ == wire.Query
 	s.mergeClassIntoRunningBatch(class, 1)
 	return nil

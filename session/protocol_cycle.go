@@ -167,7 +167,7 @@ func (s *session) queueUnsentMessages(conn *backend.Conn, preQueries []string) {
 	}
 	needsSentinel := s.batchMayDeallocate() && s.txn.ServerStatus() != wire.Failed && !c.IsSkipping()
 	if s.pendingSettings == nil && len(preQueries) == 0 && !c.needsClientNames && !needsSentinel && !s.needsReadOnlyGuard() &&
-		c.ForwardUnchanged(s.clientIn.Bytes(), &conn.Statements) {
+		c.ForwardUnchanged(s.front.In.Bytes(), &conn.Statements) {
 		return
 	}
 	s.rewriteAndQueueMessages(conn, preQueries, needsSentinel)
@@ -211,7 +211,7 @@ func (s *session) rewriteAndQueueMessages(conn *backend.Conn, preQueries []strin
 // rewriteAndQueueMessage queues one client message for conn. It replaces the client's statement name with
 // the name that the statement has on the servers, and prepares the statement first if necessary.
 func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
-	msg := s.clientIn.Bytes()[st.Off : st.Off+st.Size]
+	msg := s.front.In.Bytes()[st.Off : st.Off+st.Size]
 	connStmts := &conn.Statements
 	switch {
 	case st.Form == exchange.FormMalformed:
@@ -341,12 +341,12 @@ func (s *session) finishSteps() {
 		switch {
 		case st.Type != wire.Parse || st.Form == exchange.FormMalformed || st.Action == exchange.ActionConsume || st.Stmt.Unnamed || st.Form == exchange.FormDuplicateName:
 		case !st.Applied:
-			s.db.statements.Release(st.Stmt)
+			s.statements.Registry().Release(st.Stmt)
 		case st.ResponseDiscarded:
 			s.statements.Forget(st.Name)
 		}
 	}
-	s.updateExcessBytes(0)
+	s.statements.CountIncoming(0)
 }
 
 // step is the name of exchange.Step in this package.
@@ -354,7 +354,7 @@ type step = exchange.Step
 
 // stepBody returns the body of a client's message, which must still be in the client's input buffer.
 func (s *session) stepBody(st *step) []byte {
-	return wire.Body(s.clientIn.Bytes()[st.Off : st.Off+st.Size])
+	return wire.Body(s.front.In.Bytes()[st.Off : st.Off+st.Size])
 }
 
 // abandonPendingMessages stops waiting for responses.

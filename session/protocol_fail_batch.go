@@ -18,35 +18,26 @@ var errInputAfterFailedBegin = &wire.Error{
 	Message: "terminating connection because BEGIN has failed, and the requests after it would run outside a transaction",
 }
 
-// hasSentMoreInput reports whether more input has arrived. If so, the session must end: a byte may have been dropped.
-func (s *session) hasSentMoreInput() bool {
-	if s.clientIn.Len() > 0 {
-		return true
-	}
-	n, _ := s.client.TryRead(make([]byte, 1))
-	return n > 0
-}
-
 // discardRestOfBatch discards the rest of a batch after the client has been sent an error, up to
 // the Sync or the end of the Query. A malformed Sync stays in the buffer so that the server can
 // report it, and done is then false.
 func (s *session) discardRestOfBatch() (done bool, err error) {
 	c := &s.cycle
-	c.ConsumeBatch(&s.clientIn)
-	s.clientBytesToSkip += c.ClientBytesLeft
+	c.ConsumeBatch(&s.front.In)
+	s.front.BytesToSkip += c.ClientBytesLeft
 	c.ClientBytesLeft = 0
 	for c.AwaitingSync = c.AwaitingSync || c.EndsWithProxySync; c.AwaitingSync; {
-		if s.clientIn.Len() == 0 || s.clientBytesToSkip == 0 && s.clientIn.Len() < wire.HeaderLen {
-			if err := s.growBufferAndReadClient(wire.HeaderLen); err != nil {
+		if s.front.In.Len() == 0 || s.front.BytesToSkip == 0 && s.front.In.Len() < wire.HeaderLen {
+			if err := s.front.GrowAndRead(wire.HeaderLen); err != nil {
 				return false, err
 			}
 			continue
 		}
-		if s.clientBytesToSkip > 0 {
-			s.discardSkippedInput()
+		if s.front.BytesToSkip > 0 {
+			s.front.DiscardSkipped()
 			continue
 		}
-		typ, size, _, err := exchange.ClientHeader(s.clientIn.Bytes())
+		typ, size, _, err := exchange.ClientHeader(s.front.In.Bytes())
 		if err != nil {
 			return false, err
 		}
@@ -60,8 +51,8 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 			}
 			c.AwaitingSync = typ != wire.Sync && len(c.Steps) > 0
 		}
-		s.clientBytesToSkip = size
-		s.discardSkippedInput()
+		s.front.BytesToSkip = size
+		s.front.DiscardSkipped()
 	}
 	return true, nil
 }
@@ -72,9 +63,9 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 	s.txn.Fail()
 	if s.serverConn == nil {
 		paramMessages := s.revertReportedParams()
-		s.clientOut.AppendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
+		s.front.Out.AppendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
 	}
-	s.clientOut.AppendMessage(s.serverConn, e.Append)
+	s.front.Out.AppendMessage(s.serverConn, e.Append)
 	if err := s.flushToClient(); err != nil {
 		return err
 	}
@@ -82,7 +73,7 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 	if done, err := s.discardRestOfBatch(); err != nil || !done {
 		return err
 	}
-	if !s.txn.IsOpen() && s.cycle.class.LeavesTransactionOpen() && s.hasSentMoreInput() {
+	if !s.txn.IsOpen() && s.cycle.class.LeavesTransactionOpen() && s.front.HasSentMoreInput() {
 		return errInputAfterFailedBegin
 	}
 	return s.sendReadyForQuery()
@@ -90,7 +81,7 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 
 // sendReadyForQuery ends the response to a batch with ReadyForQuery.
 func (s *session) sendReadyForQuery() error {
-	s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, s.txn.Status()) })
+	s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, s.txn.Status()) })
 	return s.flushToClient()
 }
 

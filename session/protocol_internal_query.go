@@ -45,7 +45,7 @@ func (s *session) runInternalQueries(run func() error) error {
 		s.cycle.replace(saved)
 	}()
 	err := run()
-	s.clientOut.Reset(s.serverConn)
+	s.front.Out.Reset(s.serverConn)
 	if err != nil {
 		s.releaseServerWriteBuffer()
 	}
@@ -95,7 +95,7 @@ func (s *session) queryAfterBatch(run func() error) error {
 	if !errors.As(err, &lost) {
 		return err
 	}
-	s.clientOut.Reset(s.serverConn)
+	s.front.Out.Reset(s.serverConn)
 	if hadState := s.discardLostConn(); !hadState && !lost.endsSession { // no session state is known to be lost
 		return nil
 	}

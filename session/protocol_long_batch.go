@@ -1,7 +1,6 @@
 package session
 
 import (
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -34,7 +33,7 @@ func (s *session) dropCompletedSteps() {
 // startsWithLongMessage reports whether the batch's first message has the given type and must be streamed,
 // so that nothing else is known about the batch.
 func (s *session) startsWithLongMessage(b *batch, typ byte) bool {
-	return b.size == 0 && !b.complete && s.clientIn.Bytes()[0] == typ
+	return b.size == 0 && !b.complete && s.front.In.Bytes()[0] == typ
 }
 
 // prepareFollowerTxnForCutBatch handles a batch that was cut off before its Sync or Flush, in a
@@ -82,7 +81,7 @@ func (s *session) mustSplitFollowerTxnBatch(b *batch, typ byte, size int) bool {
 		return false
 	}
 	if isReadKind(b.class.Kind) {
-		msg := s.clientIn.Bytes()[b.size:min(b.size+size, s.clientIn.Len())]
+		msg := s.front.In.Bytes()[b.size:min(b.size+size, s.front.In.Len())]
 		if next, ok := s.classifyUnreadMessage(typ, wire.Body(msg)); !ok || isReadKind(next.Kind) {
 			return false
 		}
@@ -105,32 +104,11 @@ const (
 func (s *session) maySplitRequest(b *batch, readOnly bool) bool {
 	if b.split == splitUndecided {
 		b.split = splitRefused
-		if s.requestWasSplit || s.bufferRestOfRequest(b.size) || readOnly && !s.bufferedInputHas(0, s.messageMayEndTxn) {
+		if s.requestWasSplit || s.front.BufferRestOfRequest(b.size) || readOnly && !s.front.HasMessage(0, s.messageMayEndTxn) {
 			b.split = splitAllowed
 		}
 	}
 	return b.split == splitAllowed
-}
-
-// bufferRestOfRequest reads the client's messages that begin at an offset, up to one that asks for a response.
-// It returns false if they are too long, or do not arrive.
-func (s *session) bufferRestOfRequest(offset int) bool {
-	for {
-		typ, size, ok, err := exchange.ClientHeader(s.clientIn.Bytes()[offset:])
-		end := offset + max(size, wire.HeaderLen)
-		switch {
-		case err != nil || end > maxQueryLen:
-			return false
-		case !ok || end > s.clientIn.Len():
-			if s.isClientStalledMidBatch() || s.growBufferAndReadClient(end) != nil {
-				return false
-			}
-		case typ == wire.Sync || typ == wire.Flush || typ == wire.Query || typ == wire.FunctionCall:
-			return true
-		default:
-			offset = end
-		}
-	}
 }
 
 // messageMayEndTxn reports whether a client message that has not been added to a batch has a statement that
@@ -143,12 +121,12 @@ func (s *session) messageMayEndTxn(typ byte, body []byte) bool {
 // checkLongBindOnFollower refuses a long Bind, in a transaction that cannot move, if its statement
 // needs the leader.
 func (s *session) checkLongBindOnFollower() error {
-	for s.clientIn.Len() < longMessagePrefix {
-		if err := s.growBufferAndReadClient(longMessagePrefix); err != nil {
+	for s.front.In.Len() < longMessagePrefix {
+		if err := s.front.GrowAndRead(longMessagePrefix); err != nil {
 			return err
 		}
 	}
-	_, rest, _ := wire.CString(s.clientIn.Bytes()[wire.HeaderLen:])
+	_, rest, _ := wire.CString(s.front.In.Bytes()[wire.HeaderLen:])
 	name, _, _ := wire.CString(rest)
 	stmt := s.lookupStatement(name)
 	if stmt == nil {

@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
@@ -61,7 +62,7 @@ func (s *session) relayUntilResponseEnds() error {
 			s.padAbortedCopyData()
 			continue
 		}
-		if s.expectsClientInput() && len(s.cycle.Out) == 0 && (s.clientIn.Len() > 0 && !s.hasPartialMessage() || s.client.Readable()) {
+		if s.expectsClientInput() && len(s.cycle.Out) == 0 && (s.front.In.Len() > 0 && !s.hasPartialMessage() || s.client.Readable()) {
 			if err := s.forwardClientInput(); err != nil {
 				return err
 			}
@@ -105,7 +106,7 @@ func (s *session) padAbortedCopyData() {
 	s.ensureServerWriteBuffer()
 	s.cycle.Out = append(s.cycle.Out, make([]byte, n)...)
 	s.cycle.ClientBytesLeft -= n
-	s.clientBytesToSkip += n
+	s.front.BytesToSkip += n
 }
 
 // readServer reads once from the server connection and processes the messages received.
@@ -144,14 +145,14 @@ func (s *session) readServer() error {
 // and the buffer does not grow.
 func (s *session) growServerBuffer() error {
 	in := &s.serverConn.In
-	if s.clientOut.Scanned > 0 && in.Len() >= maxHeldBytes {
+	if s.front.Out.Scanned > 0 && in.Len() >= maxHeldBytes {
 		s.cycle.responseHeld = false
 		return s.flushToClient()
 	}
 	if in.Len() >= maxQueryLen {
 		return &connLostError{cause: errors.New("server message is too long")}
 	}
-	s.releaseBuffer(in.Swap(make([]byte, 2*in.Cap())))
+	frontend.ReleaseBuffer(s.loop, in.Swap(make([]byte, 2*in.Cap())))
 	return nil
 }
 
@@ -179,8 +180,8 @@ const serverSendBuffer = 8192
 // Any response would then reset the socket, and the part of the request that is still in it would be lost.
 func (s *session) flushUnlessEarly() error {
 	c := &s.cycle
-	if (c.AwaitingSync || c.ClientBytesLeft > 0) && !c.OutputIsDue && !s.midMessage && c.ServerBytesLeft == 0 {
-		if n := len(s.clientOut.Bytes(s.serverConn)); n > 0 && n < serverSendBuffer {
+	if (c.AwaitingSync || c.ClientBytesLeft > 0) && !c.OutputIsDue && !s.front.MidMessage && c.ServerBytesLeft == 0 {
+		if n := len(s.front.Out.Bytes(s.serverConn)); n > 0 && n < serverSendBuffer {
 			return nil
 		}
 	}
@@ -193,7 +194,7 @@ func (s *session) flushToClient() error {
 	if s.recordReportedCommit(); s.ackAfter != 0 {
 		s.waitUntilPeersDetectThisProxy()
 	}
-	data := s.clientOut.Bytes(s.serverConn)
+	data := s.front.Out.Bytes(s.serverConn)
 	if s.capture != nil {
 		s.capture.write(data)
 		data = nil
@@ -201,18 +202,18 @@ func (s *session) flushToClient() error {
 	s.traffic.Sent += uint64(len(data))
 	var err error
 	if len(data) > 0 {
-		s.midMessage = true
-		err = s.writeToClient(data)
-		s.midMessage = s.cycle.ServerBytesLeft > 0
+		s.front.MidMessage = true
+		err = s.front.Write(data)
+		s.front.MidMessage = s.cycle.ServerBytesLeft > 0
 	}
-	s.clientOut.Reset(s.serverConn)
+	s.front.Out.Reset(s.serverConn)
 	return err
 }
 
 // expectsClientInput reports whether the client's next bytes belong to the request that is now
 // running.
 func (s *session) expectsClientInput() bool {
-	return s.cycle.ExpectsClientInput(s.clientIn.Bytes())
+	return s.cycle.ExpectsClientInput(s.front.In.Bytes())
 }
 
 // hasPartialMessage reports whether more of the client's next message must be read before it can be
@@ -221,14 +222,14 @@ func (s *session) hasPartialMessage() bool {
 	if s.cycle.ClientBytesLeft > 0 {
 		return false
 	}
-	_, _, ok, err := exchange.ClientHeader(s.clientIn.Bytes())
-	return err == nil && (!ok || s.clientIn.Len() < s.clientBytesNeeded())
+	_, _, ok, err := exchange.ClientHeader(s.front.In.Bytes())
+	return err == nil && (!ok || s.front.In.Len() < s.clientBytesNeeded())
 }
 
 // releaseServerWriteBuffer drops the output for the server and returns its buffer to the event loop.
 func (s *session) releaseServerWriteBuffer() {
 	if s.serverOutBuf != nil {
-		s.releaseBuffer(s.serverOutBuf)
+		frontend.ReleaseBuffer(s.loop, s.serverOutBuf)
 	}
 	s.cycle.Out, s.serverOutBuf = nil, nil
 }

@@ -47,7 +47,7 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	s.queueBatch(b, preQueries)
 	s.queueFollowUpQueries(b)
 	if !c.responseHeld {
-		c.ConsumeBatch(&s.clientIn)
+		c.ConsumeBatch(&s.front.In)
 	}
 	return s.relayUntilResponseEnds()
 }
@@ -136,7 +136,7 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 			s.cycle.Flush()
 		}
 		c.mayCommit = s.onLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
-		c.ConsumeBatch(&s.clientIn)
+		c.ConsumeBatch(&s.front.In)
 	}
 }
 

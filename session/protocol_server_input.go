@@ -19,11 +19,11 @@ func (s *session) scanServerMessages() error {
 	in, c := &s.serverConn.In, &s.cycle
 	verify := s.mustVerifyCommits()
 	for {
-		data := in.Bytes()[s.clientOut.Scanned:]
+		data := in.Bytes()[s.front.Out.Scanned:]
 		if c.ServerBytesLeft > 0 {
 			n := min(c.ServerBytesLeft, len(data))
-			s.clientOut.AppendServerBytes(s.serverConn, s.clientOut.Scanned, s.clientOut.Scanned+n)
-			s.clientOut.Scanned += n
+			s.front.Out.AppendServerBytes(s.serverConn, s.front.Out.Scanned, s.front.Out.Scanned+n)
+			s.front.Out.Scanned += n
 			c.ServerBytesLeft -= n
 			if c.ServerBytesLeft > 0 {
 				return nil
@@ -46,8 +46,8 @@ func (s *session) scanServerMessages() error {
 			}
 			c.responseHeld = false
 			if !isStreamable(typ) { // an error or notice of several megabytes; the fields that the proxy needs are at its start
-				lo := s.clientOut.Scanned
-				s.clientOut.Scanned += len(data)
+				lo := s.front.Out.Scanned
+				s.front.Out.Scanned += len(data)
 				c.ServerBytesLeft = size - len(data)
 				if err := s.handleServerMessage(typ, data, lo); err != nil {
 					return err
@@ -69,8 +69,8 @@ func (s *session) scanServerMessages() error {
 				verify = false // the confirmation covers every message that is already in the buffer
 			}
 		}
-		lo := s.clientOut.Scanned
-		s.clientOut.Scanned += size
+		lo := s.front.Out.Scanned
+		s.front.Out.Scanned += size
 		if err := s.handleServerMessage(typ, data[:size], lo); err != nil {
 			return err
 		}
@@ -144,7 +144,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			}
 		}
 	case wire.CopyInResponse:
-		if c.responseHeld = false; c.BeginCopyIn(&s.clientIn) {
+		if c.responseHeld = false; c.BeginCopyIn(&s.front.In) {
 			s.ensureServerWriteBuffer()
 			c.AbortCopyIn()
 		}
@@ -173,7 +173,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		case c.signal != nil && c.signal.isMissingProcessWarning(msg):
 			forward = false
 		case forward && prepares: // stop sharing the statement, so that other sessions that parse it get the notice too
-			s.db.statements.Unregister(st.Stmt)
+			s.statements.Registry().Unregister(st.Stmt)
 		case !forward: // hide notices from the proxy's own settings queries, and from what it repeats
 			forward = !st.SyncsSettings() && st.Purpose != exchange.PurposeReadSettings && !prepares && !c.repeatsStatement
 		}
@@ -183,7 +183,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	}
 	if forward {
 		c.OutputIsDue = c.OutputIsDue || typ == wire.NoticeResponse
-		s.clientOut.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+		s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
 	}
 	if stepDone {
 		c.Complete(typ, &s.serverConn.Statements)
@@ -242,7 +242,7 @@ func (s *session) respondToProxyHandledMessages() {
 		switch {
 		case st.Type == wire.Describe:
 			params := *st.Stmt.ParamDescription()
-			s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, params...) })
+			s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, params...) })
 			typ = wire.NoData
 		case st.Type == wire.Close:
 			typ = wire.CloseComplete
@@ -253,7 +253,7 @@ func (s *session) respondToProxyHandledMessages() {
 		default:
 			s.completeParse(st)
 		}
-		s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendEmpty(b, typ) })
+		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendEmpty(b, typ) })
 	}
 }
 
@@ -284,7 +284,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 		c.ReadyStatus = wire.Idle // the proxy has queued a COMMIT, after which the session will be idle
 	}
 	if s.canForwardReadyForQuery() {
-		s.clientOut.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+		s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
 		c.readyForwarded = true
 	}
 	return nil
@@ -314,7 +314,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	c := &s.cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
 		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // caused by the client's own messages
-			s.clientOut.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+			s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
 			c.responseHeld = false
 			if err := s.flushToClient(); err != nil {
 				return err
@@ -377,36 +377,36 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	c.failed = true
 	if st.Form == exchange.FormBlocked {
-		s.clientOut.AppendMessage(s.serverConn, blockedError(c.blocked).Append)
+		s.front.Out.AppendMessage(s.serverConn, blockedError(c.blocked).Append)
 		return nil
 	}
 	if copyError != nil {
-		s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, copyError...) })
+		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, copyError...) })
 		return nil
 	}
 	if st.ErrorOverride != nil && (stmt != nil || string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName) {
 		if stmt != nil {
-			s.db.statements.Unregister(stmt)
+			s.statements.Registry().Unregister(stmt)
 		}
-		s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, st.ErrorOverride...) })
+		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, st.ErrorOverride...) })
 		return nil
 	}
 	if isExplainOptionError(msg) {
-		s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
+		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
 		return nil
 	}
 	if stmt != nil && stmt.IsShared() && isStalePlanError(msg) {
-		s.db.statements.Unregister(stmt)
+		s.statements.Registry().Unregister(stmt)
 	}
 	if stmt != nil && !stmt.Unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
 		s.serverConn.Unfit = true // a shared statement was deallocated on this connection
 	}
 	if stmt != nil && !stmt.Unnamed && c.ServerBytesLeft == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(stmt.Name)) {
 		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, stmt.Name, st.Name) })
-		s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, msg...) })
+		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, msg...) })
 		return nil
 	}
-	s.clientOut.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+	s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
 	return nil
 }
 
@@ -418,7 +418,7 @@ func isStalePlanError(msg []byte) bool {
 
 // skipToSync drops the messages that the server skips after an error.
 func (s *session) skipToSync() {
-	if !s.cycle.SkipToSync(&s.clientIn, &s.serverConn.Statements) {
+	if !s.cycle.SkipToSync(&s.front.In, &s.serverConn.Statements) {
 		s.cycle.responseHeld = false
 	}
 }

@@ -184,7 +184,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	default:
 		return false
 	}
-	s.clientOut.Reset(s.serverConn)
+	s.front.Out.Reset(s.serverConn)
 	s.discardConn()
 	s.releaseServerWriteBuffer()
 	c.resetForRetry()
@@ -199,7 +199,7 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c := &s.cycle
 	s.loopState.counts.Replays[c.retrySQLState]++
 	conflict := isRecoveryConflict(c.retrySQLState)
-	s.clientOut.Reset(s.serverConn)
+	s.front.Out.Reset(s.serverConn)
 	if c.ReadyStatus == wire.Idle && (!c.inReadOnlyBlock || c.InternalStatus == wire.Idle) {
 		s.releaseConn()
 	} else { // the batch left a transaction open

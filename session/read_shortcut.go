@@ -96,10 +96,7 @@ func (s *session) cancelledOrHungUp() bool { return s.waiter.Cancelled || s.clie
 // readShortcutRequest reads the client's request, and reports whether it is a single read-only
 // statement for which a follower could be chosen without waiting.
 func (s *session) readShortcutRequest() bool {
-	s.clientIn.Attach(s.loop.Borrow())
-	n, _ := s.client.TryRead(s.clientIn.Space()) // an error is ignored here, because the task's read will get it again
-	s.clientIn.Filled(n)
-	s.traffic.Received += uint64(n)
+	s.front.TryRead()
 	s.policy, s.waiter.Cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
 	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.chooseFollowerNoWait() {
 		s.shortcut = shortcutRead{}
@@ -165,7 +162,7 @@ func (s *session) sendShortcutRequest() bool {
 	if sc := &s.shortcut; sc.speculative {
 		sc.stage, sc.followerPos = stageSpeculating, readplan.KnownReplayPosition(s.srv.board.View(), describeConn(c), sc.route.requiredPos)
 	}
-	data := request.bytesForServer(&s.clientIn)
+	data := request.bytesForServer(&s.front.In)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
 		s.ensureServerWriteBuffer()
 		s.cycle.Out = append(s.cycle.Out, data[n:]...)
@@ -202,7 +199,7 @@ func (s *session) forwardShortcutResponse() bool {
 	}
 	n, _ = s.client.TryWrite(response) // an error is ignored here, because the task's write will get it again
 	s.traffic.Sent += uint64(n)
-	s.clientOut.AppendUnsent(response[n:])
+	s.front.Out.AppendUnsent(response[n:])
 	c.In.Consume(len(response))
 	s.finishShortcut()
 	if n < len(response) {
@@ -235,6 +232,6 @@ func (s *session) finishShortcut() {
 	s.countQuery()
 	s.recordShortcutQuery()
 	s.releaseConn()
-	s.clientIn.Consume(s.clientIn.Len())
+	s.front.In.Consume(s.front.In.Len())
 	s.shortcut = shortcutRead{}
 }

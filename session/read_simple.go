@@ -44,7 +44,7 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 func (s *session) matchSimpleMessages(r *simpleRead) bool {
 	catalog := s.db.Catalog()
 	s.catalogID = catalog.ID()
-	typ, body, rest := cutMessage(s.clientIn.Bytes())
+	typ, body, rest := cutMessage(s.front.In.Bytes())
 	switch {
 	case catalog == nil || len(body) == 0:
 		return false
@@ -52,7 +52,7 @@ func (s *session) matchSimpleMessages(r *simpleRead) bool {
 		text, trailing, ok := wire.CString(body)
 		*r = simpleRead{text: text, expectedTypes: "TCZ"}
 		if ok && len(trailing)+len(rest) == 0 {
-			r.class, r.fingerprint = catalog.IdentifyRead(text, s.clientIn.Space())
+			r.class, r.fingerprint = catalog.IdentifyRead(text, s.front.In.Space())
 		}
 		return r.class != nil
 	case body[0] != 0: // the message creates a named statement or portal
@@ -83,7 +83,7 @@ func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Ca
 		r.text, simple, r.class, r.fingerprint = st.SQL(), k.IsSimpleRead, &k.Class, st.Fingerprint(k)
 	} else if text, types, ok := wire.CString(body); ok && !catalog.HasCodeForParameters(types) {
 		r.text = text
-		r.class, r.fingerprint = catalog.IdentifyRead(r.text, s.clientIn.Space())
+		r.class, r.fingerprint = catalog.IdentifyRead(r.text, s.front.In.Space())
 		simple = r.class != nil
 	}
 	if simple {

@@ -1,14 +1,11 @@
 package session
 
 import (
-	"errors"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/internal/wait"
-	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -65,21 +62,9 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 		return err
 	}
 	srv.counters.Replications.Add(1)
-	up := relayStream{from: s.client, to: conn.Net}
-	down := relayStream{from: conn.Net, to: s.client}
-	up.buf.Attach(s.loop.Borrow())
-	up.buf.Filled(copy(up.buf.Space(), s.clientIn.Bytes())) // input that the client sent before the login response
-	down.buf.Attach(s.loop.Borrow())
-	defer func() {
-		s.releaseBuffer(up.buf.Detach())
-		s.releaseBuffer(down.buf.Detach())
-	}()
 	s.logConnect()
-	greeting := newServerGreeting(conn.Params)
-	if _, err := s.client.Write(s.appendLoginResponse(nil, greeting.withStartupSettings(nil))); err != nil {
-		return errSessionEnded
-	}
-	return s.relayReplication(&up, &down)
+	s.front.Pipe(conn.Net, s.appendLoginResponse(nil, newServerGreeting(conn.Params).withStartupSettings(nil)), srv.closing.Load)
+	return errSessionEnded
 }
 
 // dialLeader opens a connection to the leader outside the pool. If no leader is reachable, it waits
@@ -94,58 +79,4 @@ func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error
 		return err
 	})
 	return conn, err
-}
-
-// relayStream is one direction of a relayed replication connection.
-type relayStream struct {
-	from, to *reactor.Conn
-	buf      wire.Buffer
-	eof      bool // the source has closed its connection
-}
-
-// transfer reads and writes as much as it can without blocking. It returns errSessionEnded when the
-// stream has ended or a write fails.
-func (f *relayStream) transfer() error {
-	if space := f.buf.Space(); len(space) > 0 && !f.eof && f.from.Readable() {
-		n, err := f.from.TryRead(space)
-		f.buf.Filled(n)
-		f.eof = n == 0 && !errors.Is(err, reactor.ErrAgain)
-	}
-	if f.buf.Len() > 0 && f.to.Writable() {
-		n, err := f.to.TryWrite(f.buf.Bytes())
-		f.buf.Consume(n)
-		if err != nil && !errors.Is(err, reactor.ErrAgain) {
-			return errSessionEnded
-		}
-	}
-	if f.eof && f.buf.Len() == 0 {
-		return errSessionEnded
-	}
-	return nil
-}
-
-// appendInterests appends the socket events that the stream is waiting for.
-func (f *relayStream) appendInterests(interests []reactor.Interest) []reactor.Interest {
-	if f.buf.Len() > 0 {
-		interests = append(interests, reactor.Interest{Conn: f.to, Write: true})
-	}
-	if !f.eof && len(f.buf.Space()) > 0 {
-		interests = append(interests, reactor.Interest{Conn: f.from})
-	}
-	return interests
-}
-
-// relayReplication relays both directions until one of them ends or the proxy shuts down.
-func (s *session) relayReplication(up, down *relayStream) error {
-	var buf [4]reactor.Interest
-	for {
-		if err := errors.Join(down.transfer(), up.transfer()); err != nil {
-			return errSessionEnded
-		}
-		if s.srv.closing.Load() {
-			return errSessionEnded // a message may be partly relayed, so no error can be sent
-		}
-		interests := down.appendInterests(up.appendInterests(buf[:0]))
-		s.waiter.Park(wait.Forever, interests...)
-	}
 }

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"container/list"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -15,6 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/internal/frontend"
+	"github.com/lsnproxy/lsnproxy/internal/handshake"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
@@ -160,7 +161,7 @@ type loopState struct {
 	loop     *reactor.Loop
 	sessions map[*session]struct{}
 
-	pendingAuth list.List // sessions that are waiting for input from an unauthenticated client, longest idle first
+	pendingAuth handshake.Pending
 
 	numClients        atomic.Int64
 	counts            stats.Loop
@@ -184,6 +185,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 		s.loops = append(s.loops, &loopState{
 			loop: l, sessions: make(map[*session]struct{}), counts: stats.NewLoop(maxNodes),
 			freeStepSlices: make([][]step, 0, maxFreeStepSlices), connSpecs: make(connSpecCache),
+			pendingAuth: handshake.Pending{Total: &s.numPendingAuth, Dropped: &s.counters.StrangersDropped},
 		})
 	}
 	s.mu.databases = make(map[string]*database)
@@ -411,3 +413,6 @@ func randomSeed() uint32 {
 	_, _ = rand.Read(b[:])
 	return binary.BigEndian.Uint32(b[:])
 }
+
+// BufferSize is the buffer size that sessions expect the I/O engine to use.
+const BufferSize = frontend.BufferSize

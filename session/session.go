@@ -2,12 +2,11 @@ package session
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -46,7 +45,6 @@ type session struct {
 	txn            txn.Txn
 	statements     prepared.Set
 	portalPurposes map[string]portalPurpose // the portals whose rows the proxy replaces, by name
-	excessBytes    int32                    // see updateExcessBytes
 
 	runState
 	*requestState               // session_request_state.go: nil while the client is idle
@@ -62,17 +60,6 @@ type runState struct {
 	noCursorBuffering bool           // the proxy failed to buffer the rows of one of the session's cursors (cursor_buffer.go)
 	noHandOver        bool           // the session must not be handed over to another process
 	dryRunTxn         dryRunLocation // where the transaction would run if dry-run mode were off (read_dry_run.go)
-}
-
-// ioBuffers holds the data in transit between the client and the server.
-type ioBuffers struct {
-	clientIn          wire.Buffer           // input from the client
-	clientBytesToSkip int                   // remaining bytes of a client message that is being discarded
-	serverOutBuf      []byte                // the buffer that backs cycle.Out, to be returned to the loop
-	clientOut         exchange.ClientOutput // pending output to the client
-
-	midMessage      bool // the client may have received only part of the last message (session_panic.go)
-	discardedOutput int  // bytes of output that were dropped because the client is gone (cancel_hangup.go)
 }
 
 // routeDecision records where a statement ran and why.
@@ -151,7 +138,7 @@ func (s *session) serveUntilIdle() error {
 				return err
 			}
 		}
-		if s.clientIn.Len() == 0 && !s.client.Readable() {
+		if s.front.In.Len() == 0 && !s.client.Readable() {
 			s.enterIdleState()
 			return nil
 		}
@@ -174,39 +161,11 @@ func (s *session) serveUntilIdle() error {
 // or the held server connection sends data.
 func (s *session) enterIdleState() {
 	s.idleSince = s.loop.Clock()
-	s.releaseClientReadBuffer()
+	s.front.ReleaseInput()
 	if s.serverConn != nil {
 		s.serverConn.Net.OnReady(s)
 	}
 	s.client.OnReady(s)
-}
-
-// releaseClientReadBuffer returns the client's input buffer to the loop if it is empty.
-func (s *session) releaseClientReadBuffer() {
-	if s.clientIn.Attached() && s.clientIn.Len() == 0 {
-		s.releaseBuffer(s.clientIn.Detach())
-	}
-}
-
-// readClient waits for input from the client and reads it. It fails if the buffer is full; the
-// caller must grow the buffer first.
-func (s *session) readClient() error {
-	if !s.clientIn.Attached() {
-		s.clientIn.Attach(s.loop.Borrow())
-	}
-	space := s.clientIn.Space()
-	if len(space) == 0 {
-		return fmt.Errorf("%w: the buffer is full", wire.ErrFraming)
-	}
-	s.idleSince, s.readingClient = s.loop.Clock(), true
-	n, _ := s.client.Read(space)
-	s.readingClient = false
-	s.clientIn.Filled(n)
-	s.traffic.Received += uint64(n)
-	if n == 0 { // EOF or a read error: the client cannot receive a message
-		return errSessionEnded
-	}
-	return nil
 }
 
 // close ends the session and releases its resources. It first sends err to the client as a FATAL
@@ -240,14 +199,13 @@ func (s *session) close(err error) {
 	s.client.OnReady(nil)
 	_ = s.client.Close()
 	if s.requestState != nil {
-		if s.clientIn.Attached() {
-			s.clientIn.Consume(s.clientIn.Len())
-			s.releaseClientReadBuffer()
+		if s.front.In.Attached() {
+			s.front.In.Consume(s.front.In.Len())
+			s.front.ReleaseInput()
 		}
 		s.releaseServerWriteBuffer()
 	}
-	s.statements.ForgetNamed()
-	s.updateExcessBytes(0)
+	s.statements.Close()
 	s.srv.removeSession(s)
 }
 
@@ -274,8 +232,8 @@ func (s *session) releaseConn() {
 	// the server
 	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || c.Unfit || s.pendingSettings != nil || c.Statements.Own != nil || c.Statements.Placeholder != ""
 	s.pendingSettings = nil
-	s.clientOut.Detach(c)
-	s.releaseBuffer(c.In.Detach())
+	s.front.Out.Detach(c)
+	frontend.ReleaseBuffer(s.loop, c.In.Detach())
 	if mustDiscard {
 		g.Destroy(c)
 	} else {
@@ -290,8 +248,8 @@ func (s *session) discardConn() {
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
 	s.clearUnclassifiedStatements()
 	s.forgetExportedSnapshots()
-	s.clientOut.Detach(c)
-	s.releaseBuffer(c.In.Detach())
+	s.front.Out.Detach(c)
+	frontend.ReleaseBuffer(s.loop, c.In.Detach())
 	g.Abandon(c, cancelAfter)
 }
 

@@ -82,7 +82,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 // updateTokenAndSettings updates the session after a batch: first its token, then its settings.
 func (s *session) updateTokenAndSettings() error {
 	c := &s.cycle
-	c.ConsumeBatch(&s.clientIn)
+	c.ConsumeBatch(&s.front.In)
 	if err := s.updateToken(); err != nil {
 		return err
 	}
@@ -136,9 +136,9 @@ func (s *session) writeTokenAndReadyForQuery() {
 	if s.tokenState.IsTokenReportDue() && s.reportsTokens() && !s.cycle.class.Listen {
 		var text [64]byte
 		token := string(s.srv.board.View().Token(s.tokenState.TakeTokenReport()).Append(text[:0]))
-		s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
+		s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
 	}
-	s.clientOut.AppendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
+	s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
 }
 
 // updateToken advances the session's token to cover what the batch wrote or read.

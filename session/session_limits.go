@@ -21,10 +21,6 @@ const (
 	// statement that is too long to store pins its session to the connection that prepared it.
 	maxParseLen = 32 << 20
 
-	sessionShare    = 4 << 20   // bytes of prepared statements that every session may have
-	maxSessionBytes = 48 << 20  // the most that one session may have
-	maxStoredBytes  = 128 << 20 // no session exceeds its share while the proxy stores this much
-
 	maxSettingsBytes    = 1 << 20   // for the settings of one session
 	maxDirtySettingsLen = 128 << 10 // for the names of the settings that one transaction changes
 
@@ -46,13 +42,6 @@ func (s *session) maxBufferedLen(typ byte) int {
 	return maxHeldBytes
 }
 
-// mayStoreStatement reports whether a session that has own bytes of statements may store size more,
-// while the proxy has stored bytes for all sessions.
-func mayStoreStatement(size, own, stored int) bool {
-	total := own + size
-	return total <= sessionShare || total <= maxSessionBytes && stored+size <= maxStoredBytes
-}
-
 // mustStreamMessage reports whether the client message at the front of data, of which at least the
 // header has arrived, must be streamed to the leader instead of being buffered and stored.
 func (s *session) mustStreamMessage(data []byte, typ byte, size int) bool {
@@ -62,27 +51,7 @@ func (s *session) mustStreamMessage(data []byte, typ byte, size int) bool {
 	if typ != wire.Parse || len(data) == wire.HeaderLen {
 		return false
 	}
-	own := s.statements.Bytes()
-	if data[wire.HeaderLen] == 0 { // the unnamed statement replaces its predecessor, and counts on its own
-		own = 0
-	}
-	return own+size > sessionShare && !mayStoreStatement(size, own, int(s.srv.storedBytes.Load())-int(s.excessBytes))
-}
-
-// updateExcessBytes updates what the session's unnamed statement and input buffer count toward
-// maxStoredBytes. The argument is the size of a message that the session is about to buffer, or 0.
-func (s *session) updateExcessBytes(incoming int) {
-	total := incoming
-	if s.statements.Unnamed != nil {
-		total += len(s.statements.Unnamed.Body)
-	}
-	if s.ended {
-		total = 0
-	}
-	if excess := int32(max(0, total-sessionShare)); excess != s.excessBytes {
-		s.srv.storedBytes.Add(int64(excess - s.excessBytes))
-		s.excessBytes = excess
-	}
+	return !s.statements.HasRoom(size, data[wire.HeaderLen] == 0)
 }
 
 // wouldExceedSettingsLimit reports whether a statement changes a setting that the proxy may not store.

@@ -63,9 +63,9 @@ func (s *session) atMessageBoundary() bool {
 	case s.dedicatedTask: // replication and console sessions write directly, so midMessage is not maintained
 		return s.waiter.Task == nil && s.serverConn == nil
 	case s.onShortcut():
-		return !s.clientOut.HasCopy() // it holds any part of the response that did not fit in the socket
+		return !s.front.Out.HasCopy() // it holds any part of the response that did not fit in the socket
 	}
-	return !s.midMessage
+	return !s.front.MidMessage
 }
 
 // Panicked is called by the reactor after a panic while this query was running. It closes the

@@ -1,9 +1,9 @@
 package session
 
 import (
-	"container/list"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -13,7 +13,8 @@ import (
 // loop's free list at the first byte of a request, and returns it when the client is idle outside a
 // transaction. Most clients are idle, and this halves their memory.
 type requestState struct {
-	ioBuffers
+	front        frontend.Conn
+	serverOutBuf []byte
 	requestTimes
 	shortcut  shortcutRead
 	plan      readplan.Plan // of the current read
@@ -39,10 +40,6 @@ type requestState struct {
 
 	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
 	capture *capturedResponse // if not nil, the response is written here instead of to the client
-
-	// These fields are used only until the client has authenticated.
-	pendingAuthElem *list.Element // the session's element in loopState.pendingAuth
-	tlsBinding      *tlsBinding   // nil without TLS
 }
 
 // deferredReports holds parameter changes that are reported to the client just before
@@ -65,9 +62,15 @@ func (s *session) acquireRequestState() {
 	ls := s.loopState
 	if last := len(ls.freeRequestStates) - 1; last >= 0 {
 		s.requestState, ls.freeRequestStates = ls.freeRequestStates[last], ls.freeRequestStates[:last]
-		return
+	} else {
+		s.requestState = new(requestState)
 	}
-	s.requestState = new(requestState)
+	s.connectRequestState()
+}
+
+// connectRequestState gives each part of the requestState the parts of the session that it works with.
+func (s *session) connectRequestState() {
+	s.front.Deps = frontend.Deps{Net: s.client, Loop: s.loop, Traffic: s.traffic, Statements: &s.statements, Waiter: &s.waiter}
 }
 
 // releaseRequestStateIfIdle clears the session's per-request state and returns it to the event
@@ -77,12 +80,12 @@ func (s *session) releaseRequestStateIfIdle() {
 	if rs == nil {
 		return
 	}
-	rs.clientOut.Shrink()
+	rs.front.Out.Shrink()
 	rs.cycle.releaseBuffers(s.loopState)
 	if !s.ended && (s.serverConn != nil || s.txn.IsOpen() || rs.hasPendingData()) {
 		return
 	}
-	*rs = requestState{ioBuffers: ioBuffers{clientOut: rs.clientOut.Emptied()}}
+	*rs = requestState{front: frontend.Conn{Out: rs.front.Out.Emptied()}}
 	s.releaseRequestState()
 }
 
@@ -98,5 +101,5 @@ func (s *session) releaseRequestState() {
 // hasPendingData reports whether the request state holds buffered input or output, unsent parameter
 // changes, or buffered cursor rows.
 func (rs *requestState) hasPendingData() bool {
-	return rs.clientIn.Attached() || rs.clientBytesToSkip > 0 || rs.serverOutBuf != nil || rs.clientOut.HasCopy() || rs.deferred.hasAny() || len(rs.cursors) > 0
+	return rs.front.In.Attached() || rs.front.BytesToSkip > 0 || rs.serverOutBuf != nil || rs.front.Out.HasCopy() || rs.deferred.hasAny() || len(rs.cursors) > 0
 }

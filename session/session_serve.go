@@ -29,7 +29,7 @@ func (s *session) serveNextBatch() error {
 		return err
 	}
 	if len(s.cycle.Steps) == 0 && !b.complete && b.size > 0 { // the input held only messages that are ignored
-		s.clientIn.Consume(b.size)
+		s.front.In.Consume(b.size)
 		return nil
 	}
 	s.cycle.class, s.cycle.BatchLen, s.cycle.AwaitingSync = b.class, b.size, !b.complete
@@ -196,7 +196,7 @@ func (s *session) respondWithoutServer() error {
 	if s.cycle.ReadyStatus != 0 {
 		s.cycle.Steps = s.cycle.Steps[:len(s.cycle.Steps)-1]
 	}
-	s.clientIn.Consume(s.cycle.BatchLen)
+	s.front.In.Consume(s.cycle.BatchLen)
 	s.respondToProxyHandledMessages()
 	if s.cycle.ReadyStatus != 0 {
 		return s.sendReadyForQuery()
@@ -318,7 +318,7 @@ func (s *session) serveWrite(b *batch) error {
 		if !isSettingsSyncError(err) && !lost || s.waiter.Cancelled || attempt == maxLeaderAttempts {
 			return s.finishBatch(b, err)
 		}
-		s.clientOut.Reset(s.serverConn)
+		s.front.Out.Reset(s.serverConn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 		s.cycle.resetsConn = false

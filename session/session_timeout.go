@@ -69,9 +69,8 @@ var (
 // requestTimes holds the timestamps, on the event loop's clock, that are used to enforce timeouts
 // and to list clients.
 type requestTimes struct {
-	heldSince     time.Duration // when the session acquired the held connection
-	lastInputAt   time.Duration // when the proxy began to serve the request, or last forwarded more of its input
-	readingClient bool          // the task is blocked on the client, for example in the middle of a message
+	heldSince   time.Duration // when the session acquired the held connection
+	lastInputAt time.Duration // when the proxy began to serve the request, or last forwarded more of its input
 }
 
 // Sessions are checked for timeouts at one tenth of the shortest timeout, but the interval stays
@@ -146,13 +145,17 @@ func (s *session) enforceTimeouts(t Timeouts) {
 	case !s.isBusy() && s.idleSince == 0: // the session has just been handed over by the old proxy process, and has no idle time yet
 	case s.txn.IsDeferred() && s.remainingTxnTime() < 0 && (s.txn.Status() == wire.InTx || s.txn.Record().MayHaveSavepoints()):
 		// An error outside a savepoint stops a server's timer (AbortTransaction in access/transam/xact.c).
-		if !s.isBusy() || s.readingClient {
+		if !s.isBusy() || s.front.IsReading() {
 			s.endIdleSession(errTransactionTimeout)
 		} else if s.serverConn != nil && s.closeCause == nil {
 			s.abortRequest(errTransactionTimeout)
 		}
-	case !s.isBusy() || s.readingClient:
-		if limit, e := s.idleLimit(t); limit > 0 && now-s.idleSince >= limit && !s.client.Readable() {
+	case !s.isBusy() || s.front.IsReading():
+		since := s.idleSince
+		if s.isBusy() {
+			since = s.front.ReadingSince
+		}
+		if limit, e := s.idleLimit(t); limit > 0 && now-since >= limit && !s.client.Readable() {
 			s.endIdleSession(e)
 		}
 	case t.Query > 0 && s.serverConn != nil && s.servingRequest && !s.atBarrier && s.closeCause == nil:
@@ -197,7 +200,7 @@ func (s *session) endIdleSession(e *wire.Error) {
 	if s.cycle.ServerBytesLeft == 0 { // an error cannot be sent in the middle of another message
 		_, _ = s.client.TryWrite(e.Append(nil))
 	}
-	s.readingClient = false
+	s.front.ReadingSince = 0
 	_ = s.client.Close() // the task's read fails, which ends the session
 }
 

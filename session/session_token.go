@@ -69,7 +69,7 @@ func (s *session) reportLostWrite(e *wire.Error) error {
 		return e
 	}
 	e.Severity = "WARNING"
-	s.clientOut.AppendMessage(s.serverConn, e.AppendNotice)
+	s.front.Out.AppendMessage(s.serverConn, e.AppendNotice)
 	return s.flushToClient() // send the warning now, because output that is still buffered is dropped if the read is retried
 }
 

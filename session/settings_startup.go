@@ -93,14 +93,10 @@ func isSettableAfterStartup(name string) bool {
 	return setting.IsSettable(name) && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") == ""
 }
 
-// maxNameLen is the maximum length of a PostgreSQL identifier in bytes (NAMEDATALEN - 1 in
-// pg_config_manual.h).
-const maxNameLen = 63
-
 // isPlainApplicationName reports whether a server stores this application_name unchanged: it is
 // printable ASCII and not too long.
 func isPlainApplicationName(value string) bool {
-	return len(value) <= maxNameLen && strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) < 0
+	return len(value) <= setting.MaxNameLen && strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) < 0
 }
 
 // addHostToApplicationName appends the client's address to application_name, for pg_stat_activity.
@@ -112,7 +108,7 @@ func addHostToApplicationName(settings map[string]string, address string) {
 		name = "app" // the same default as in PgBouncer
 	}
 	suffix := " - " + address
-	settings["application_name"] = strings.ToValidUTF8(name[:min(len(name), maxNameLen-len(suffix))], "") + suffix
+	settings["application_name"] = strings.ToValidUTF8(name[:min(len(name), setting.MaxNameLen-len(suffix))], "") + suffix
 }
 
 // checkStartupSettings has a server validate the settings, and returns their values as SHOW prints

@@ -31,8 +31,8 @@ func (s *session) checkIfBatchUsesStartupDefaults() {
 	var scan textScan
 	for i := range s.cycle.Steps {
 		switch st := &s.cycle.Steps[i]; {
-		case st.Type == wire.Query && st.Size > 0 && st.Off+st.Size <= s.clientIn.Len():
-			texts = append(texts, wire.Body(s.clientIn.Bytes()[st.Off:st.Off+st.Size]))
+		case st.Type == wire.Query && st.Size > 0 && st.Off+st.Size <= s.front.In.Len():
+			texts = append(texts, wire.Body(s.front.In.Bytes()[st.Off:st.Off+st.Size]))
 		case st.Type == wire.Bind && st.Stmt != nil:
 			text, ok := scan.next(st.Stmt)
 			if !ok && (class.Sets != "" || class.Reset != route.ResetNone) {

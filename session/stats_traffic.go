@@ -71,6 +71,7 @@ func countParseOrBind(t *Traffic, st *step) {
 func (s *session) countLogin() {
 	s.traffic = s.loopState.counts.TrafficFor(s.connSpec.login.Database)
 	s.traffic.Logins++
+	s.connectRequestState()
 }
 
 // startRequestTimer records the start of a request and, outside a transaction, the start of a

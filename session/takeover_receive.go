@@ -133,7 +133,8 @@ func (s *session) restoreState(p *sessionstate.State) error {
 	login.Secret.LearnCarried(p.Secret)
 	s.startupVariables, s.readOnlyEndpoint = p.Variables, p.ReadOnlyEndpoint
 	if p.ProxiedAddr.IsValid() {
-		s.setClientAddrFromProxyHeader(p.ProxiedAddr)
+		s.proxied = true
+		s.client.SetRemoteAddr(p.ProxiedAddr)
 	}
 	s.initConnSpec(login)
 	s.connSpec.clientUser = p.ClientUser
@@ -155,22 +156,11 @@ func (s *session) restoreState(p *sessionstate.State) error {
 	s.traffic = s.loopState.counts.TrafficFor(login.Database)
 	s.handleSettingsChange()
 	s.statements.Restore(p.Statements, s.db.ChangeCount())
-	s.restoreInput(p.Input)
+	if len(p.Input) > 0 {
+		s.acquireRequestState()
+		s.front.Restore(p.Input)
+	}
 	return nil
-}
-
-// restoreInput puts the unprocessed input that the old process had read into the input buffer.
-func (s *session) restoreInput(input []byte) {
-	if len(input) == 0 {
-		return
-	}
-	s.acquireRequestState() // the input buffer is part of the request state
-	if len(input) <= BufferSize {
-		s.clientIn.Attach(s.loop.Borrow())
-	} else {
-		s.clientIn.Attach(make([]byte, roundUpBufferSize(len(input))))
-	}
-	s.clientIn.Filled(copy(s.clientIn.Space(), input))
 }
 
 // registerRestoredSession registers a session that the old process has handed over. The session keeps its

@@ -102,7 +102,7 @@ func (s *session) respondToTxnControl(b *batch, tag string) error {
 		s.portalPurposes = nil
 	}
 	reply := func(typ byte) {
-		s.clientOut.AppendMessage(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) })
+		s.front.Out.AppendMessage(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) })
 	}
 	for i := range c.Steps {
 		switch st := &c.Steps[i]; st.Type {
@@ -121,10 +121,10 @@ func (s *session) respondToTxnControl(b *batch, tag string) error {
 			s.statements.Unnamed = nil // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 			fallthrough
 		case wire.Execute:
-			s.clientOut.AppendMessage(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })
+			s.front.Out.AppendMessage(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })
 		}
 	}
-	c.ConsumeBatch(&s.clientIn)
+	c.ConsumeBatch(&s.front.In)
 	c.MarkAnswered()
 	if b.leadingBegin {
 		return s.flushToClient()

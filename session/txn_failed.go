@@ -241,7 +241,7 @@ func (s *session) forceTxnFailure() {
 // later request, a driver that rolls back to its last savepoint would undo a statement that it took for successful.
 func (s *session) reportAbortedTxn() {
 	if s.txn.HasUnreportedError() && s.serverConn != nil {
-		s.clientOut.AppendMessage(s.serverConn, s.txn.ReportAbort().Append)
+		s.front.Out.AppendMessage(s.serverConn, s.txn.ReportAbort().Append)
 		s.cycle.ReadyStatus = wire.Failed
 	}
 }

@@ -245,7 +245,7 @@ func (s *session) clientErrorForFailedBegin(err error) error {
 // attempt to recreate the transaction on it has failed.
 func (s *session) discardConnAfterFailedBegin() {
 	if s.serverConn != nil {
-		s.clientOut.Reset(s.serverConn)
+		s.front.Out.Reset(s.serverConn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 	}

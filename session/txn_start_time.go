@@ -33,7 +33,7 @@ func (s *session) warnIfStartTimeChanged(b *batch) error {
 		return nil
 	}
 	s.txn.Record().RecordStartTimeWarning()
-	s.clientOut.AppendMessage(s.serverConn, warningStartTimeChanged.AppendNotice)
+	s.front.Out.AppendMessage(s.serverConn, warningStartTimeChanged.AppendNotice)
 	return s.flushToClient()
 }
 

@@ -204,7 +204,7 @@ func (s *session) warnOfError(err error) bool {
 	if ok {
 		notice := *e
 		notice.Severity = "WARNING"
-		s.clientOut.AppendMessage(s.serverConn, notice.AppendNotice)
+		s.front.Out.AppendMessage(s.serverConn, notice.AppendNotice)
 	}
 	return ok
 }

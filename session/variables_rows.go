@@ -70,7 +70,7 @@ func (s *session) writeVariableRow(name string) error {
 			return err
 		}
 	}
-	s.clientOut.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
+	s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
 	return nil
 }
 

@@ -74,7 +74,7 @@ func (s *session) scanForSuppressedWarnings() {
 	var scan textScan
 	for i := 0; i < len(c.Unsent()) && !found; i++ {
 		st := &c.Unsent()[i]
-		if found = mentions(s.clientIn.Bytes()[st.Off : st.Off+st.Size]); !found && st.Stmt != nil {
+		if found = mentions(s.front.In.Bytes()[st.Off : st.Off+st.Size]); !found && st.Stmt != nil {
 			text, ok := scan.next(st.Stmt)
 			found = !ok || mentions(text)
 		}

@@ -17,6 +17,7 @@ type Set struct {
 	UnnamedTooLong bool
 
 	bytes    int32
+	excess   int32 // see CountIncoming
 	registry *Registry
 	named    map[string]*Statement
 	parsedAt map[string]uint64 // logical time (backend.Tick) of the client's Parse of each name
@@ -24,6 +25,9 @@ type Set struct {
 
 // NewSet returns an empty set for a session of the registry's database.
 func NewSet(r *Registry) Set { return Set{registry: r} }
+
+// Registry returns the registry of the session's database.
+func (s *Set) Registry() *Registry { return s.registry }
 
 // Named returns the statement with a name, or nil.
 func (s *Set) Named(name string) *Statement { return s.named[name] }

@@ -251,3 +251,7 @@ func SetLocalQuery(row string) string {
 	}
 	return "SELECT " + strings.Join(append(calls, role...), ", ")
 }
+
+// MaxNameLen is the maximum length of a PostgreSQL identifier in bytes (NAMEDATALEN - 1 in
+// pg_config_manual.h).
+const MaxNameLen = 63

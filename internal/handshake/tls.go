@@ -1,4 +1,4 @@
-package session
+package handshake
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
-	"github.com/lsnproxy/lsnproxy/internal/login"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 )
 
 // TLS configures the encryption of client connections. The zero value disables TLS.
@@ -27,13 +27,7 @@ type TLS struct {
 	Require bool // refuse TCP clients that do not use TLS
 }
 
-// tlsBinding describes the certificate that the proxy presented to a TLS client.
-type tlsBinding struct {
-	binding    auth.Binding // channel binding data of the certificate
-	verifiable bool         // the certificate was configured, not generated, so clients can verify it
-}
-
-// tlsHandshakeTimeout limits the duration of a TLS handshake. LoginTimeout applies as well.
+// tlsHandshakeTimeout limits the duration of a TLS handshake. The login's deadline applies as well.
 const tlsHandshakeTimeout = 15 * time.Second
 
 // alpnProtocol is PostgreSQL's name in ALPN.
@@ -41,48 +35,48 @@ const alpnProtocol = "postgresql"
 
 // offersTLS reports whether the client may use TLS. As in PostgreSQL, Unix sockets do not support
 // it.
-func (s *session) offersTLS() bool {
-	return s.srv.options().TLS.Config != nil && s.client.RemoteAddr().Network() != "unix"
+func (h *Handshake) offersTLS() bool {
+	return h.Options().TLS.Config != nil && h.Client.Net.RemoteAddr().Network() != "unix"
 }
 
 // handleSSLRequest responds to an SSLRequest and, if TLS is offered, performs the handshake. The
 // caller has checked that no data follows the request.
-func (s *session) handleSSLRequest() error {
+func (h *Handshake) handleSSLRequest() error {
 	response := byte('N')
-	if s.offersTLS() {
+	if h.offersTLS() {
 		response = 'S'
 	}
-	if _, err := s.client.Write([]byte{response}); err != nil {
-		return errSessionEnded
+	if _, err := h.Client.Net.Write([]byte{response}); err != nil {
+		return clienterr.ErrDisconnect
 	}
 	if response == 'N' {
 		return nil
 	}
-	return s.handshakeTLS()
+	return h.handshakeTLS()
 }
 
 // handleDirectTLS performs the handshake if the client starts with a TLS record (libpq's
 // sslnegotiation=direct). No PostgreSQL packet begins with that byte. Such a client must negotiate
 // the protocol by ALPN, which prevents cross-protocol attacks (ProcessSSLStartup in
 // tcop/backend_startup.c).
-func (s *session) handleDirectTLS() error {
-	if s.clientIn.Len() == 0 { // data may have arrived together with a PROXY protocol header
-		if err := s.readFromUnauthenticatedClient(); err != nil {
+func (h *Handshake) handleDirectTLS() error {
+	if h.Client.In.Len() == 0 { // data may have arrived together with a PROXY protocol header
+		if err := h.Read(); err != nil {
 			return err
 		}
 	}
-	alreadyRead := s.clientIn.Bytes()
+	alreadyRead := h.Client.In.Bytes()
 	if alreadyRead[0] != tlsHandshakeRecord {
 		return nil
 	}
-	if !s.offersTLS() {
-		return errSessionEnded
+	if !h.offersTLS() {
+		return clienterr.ErrDisconnect
 	}
-	err := s.handshakeTLS(alreadyRead...)
-	s.clientIn.Consume(len(alreadyRead))
-	if err == nil && s.client.TLS().NegotiatedProtocol != alpnProtocol {
-		s.srv.log.Warn("client used direct TLS without ALPN protocol negotiation", "client", s.client.RemoteAddr())
-		return errSessionEnded
+	err := h.handshakeTLS(alreadyRead...)
+	h.Client.In.Consume(len(alreadyRead))
+	if err == nil && h.Client.Net.TLS().NegotiatedProtocol != alpnProtocol {
+		h.Log.Warn("client used direct TLS without ALPN protocol negotiation", "client", h.Client.Net.RemoteAddr())
+		return clienterr.ErrDisconnect
 	}
 	return err
 }
@@ -93,28 +87,27 @@ const tlsHandshakeRecord = 0x16
 // handshakeTLS performs the server side of the TLS handshake. The alreadyRead argument holds
 // handshake bytes that were already read from the socket. During the handshake the client counts
 // toward the limit on unauthenticated clients.
-func (s *session) handshakeTLS(alreadyRead ...byte) error {
-	s.trackUnauthenticatedClient()
-	defer s.untrackUnauthenticatedClient()
-	o := s.srv.options()
-	loginDeadline := s.connectedAt.Add(o.LoginTimeout)
+func (h *Handshake) handshakeTLS(alreadyRead ...byte) error {
+	h.startWaiting()
+	defer h.stopWaiting()
+	o := h.Options()
 	deadline := time.Now().Add(tlsHandshakeTimeout)
-	if loginDeadline.Before(deadline) {
-		deadline = loginDeadline
+	if h.Deadline.Before(deadline) {
+		deadline = h.Deadline
 	}
-	_ = s.client.SetDeadline(deadline)
-	err := s.client.StartTLS(o.TLS.Config(), alreadyRead...)
-	_ = s.client.SetDeadline(time.Time{})
-	_ = s.client.SetReadDeadline(loginDeadline)
+	_ = h.Client.Net.SetDeadline(deadline)
+	err := h.Client.Net.StartTLS(o.TLS.Config(), alreadyRead...)
+	_ = h.Client.Net.SetDeadline(time.Time{})
+	_ = h.Client.Net.SetReadDeadline(h.Deadline)
 	if err != nil {
 		level := slog.LevelWarn // operators need to know, for example, that a client rejects the certificate
 		if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 			level = slog.LevelDebug
 		}
-		s.srv.log.Log(context.Background(), level, "TLS handshake with client failed", "client", s.client.RemoteAddr(), "error", explainHandshakeError(err))
-		return errSessionEnded
+		h.Log.Log(context.Background(), level, "TLS handshake with client failed", "client", h.Client.Net.RemoteAddr(), "error", explainHandshakeError(err))
+		return clienterr.ErrDisconnect
 	}
-	s.tlsBinding = &tlsBinding{binding: auth.NewBinding(s.client.Certificate()), verifiable: o.TLS.Genuine}
+	h.Binding, h.Verifiable = auth.NewBinding(h.Client.Net.Certificate()), o.TLS.Genuine
 	return nil
 }
 
@@ -125,13 +118,4 @@ func explainHandshakeError(err error) error {
 		return fmt.Errorf("client rejected the certificate, or its data was altered in transit: %w", err)
 	}
 	return err
-}
-
-// requireTLS refuses an unencrypted client if TLS is required, with the error that PostgreSQL sends
-// when pg_hba.conf has only hostssl lines.
-func (s *session) requireTLS(c *login.Attempt) error {
-	if !s.srv.options().TLS.Require {
-		return nil
-	}
-	return c.RequireTLS()
 }

@@ -1,4 +1,4 @@
-package session
+package prepared
 
 import "testing"
 
@@ -7,9 +7,9 @@ func TestMayStoreStatement(t *testing.T) {
 		size, own, stored int
 		want              bool
 	}{
-		{1, sessionShare - 1, 10 * maxStoredBytes, true}, // other clients cannot take a session's share
-		{1, sessionShare, maxStoredBytes, false},
-		{1, sessionShare, maxStoredBytes - 1, true},
+		{1, SessionShare - 1, 10 * maxStoredBytes, true}, // other clients cannot take a session's share
+		{1, SessionShare, maxStoredBytes, false},
+		{1, SessionShare, maxStoredBytes - 1, true},
 		{maxParseLen, 0, 0, true},
 		{1, maxSessionBytes, 0, false},
 	} {

@@ -1,4 +1,4 @@
-package session
+package handshake
 
 import (
 	"net"
@@ -17,12 +17,12 @@ import (
 
 // readProxyHeader reads the PROXY protocol header if the peer is a configured load balancer. The
 // address in the header then replaces the connection's remote address.
-func (s *session) readProxyHeader() error {
-	networks := s.srv.options().ProxyProtocolFrom
+func (h *Handshake) readProxyHeader() error {
+	networks := h.Options().ProxyProtocolFrom
 	if len(networks) == 0 {
 		return nil
 	}
-	tcp, ok := s.remoteAddr().(*net.TCPAddr)
+	tcp, ok := h.Addr.(*net.TCPAddr)
 	if !ok {
 		return nil
 	}
@@ -31,35 +31,30 @@ func (s *session) readProxyHeader() error {
 		return nil
 	}
 	for {
-		if err := s.readFromUnauthenticatedClient(); err != nil {
+		if err := h.Read(); err != nil {
 			return err
 		}
-		source, length, err := proxyproto.Parse(s.clientIn.Bytes())
+		source, length, err := proxyproto.Parse(h.Client.In.Bytes())
 		if err != nil {
-			s.srv.logLimiter.Warn(s.srv.log, time.Now(), "connection from an address in proxy_protocol.from refused", "client", peer, "why", err)
+			h.LogLimiter.Warn(h.Log, time.Now(), "connection from an address in proxy_protocol.from refused", "client", peer, "why", err)
 			return &wire.Error{
 				Code: sqlstate.ProtocolViolation, Message: "a valid PROXY protocol header is required from this address",
 				Hint: "Connect through the load balancer, and enable the PROXY protocol there.",
 			}
 		}
 		if length > 0 {
-			s.clientIn.Consume(length)
-			s.setClientAddrFromProxyHeader(proxyproto.ClientAddr(peer, source))
+			h.Client.In.Consume(length)
+			h.Proxied = true
+			h.Client.Net.SetRemoteAddr(proxyproto.ClientAddr(peer, source))
 			return nil
 		}
 	}
 }
 
-// setClientAddrFromProxyHeader records the address of a client that is connected through a load balancer.
-func (s *session) setClientAddrFromProxyHeader(a netip.AddrPort) {
-	s.proxied = true
-	s.client.SetRemoteAddr(a)
-}
-
 // logUnexpectedProxyHeader logs a warning if the input, which is not a start-up packet, is a PROXY
 // protocol header.
-func (s *session) logUnexpectedProxyHeader() {
-	if _, length, _ := proxyproto.Parse(s.clientIn.Bytes()); length > 0 && !s.proxied {
-		s.srv.logLimiter.Warn(s.srv.log, time.Now(), "PROXY protocol header refused: the sender is not listed in proxy_protocol.from", "client", s.clientAddrForLog())
+func (h *Handshake) logUnexpectedProxyHeader() {
+	if _, length, _ := proxyproto.Parse(h.Client.In.Bytes()); length > 0 && !h.Proxied {
+		h.LogLimiter.Warn(h.Log, time.Now(), "PROXY protocol header refused: the sender is not listed in proxy_protocol.from", "client", h.Addr)
 	}
 }
