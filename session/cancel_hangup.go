@@ -75,7 +75,7 @@ func (s *session) checkClientDisconnect() (recheckAt topology.Instant, err error
 		return wait.After(remaining), nil
 	}
 	s.hangUpProbed = true
-	encoding, _ := s.reportedParam("server_encoding")
+	encoding, _ := s.settings.LastReported("server_encoding")
 	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", encoding))
 	if err != nil && s.canEndWithoutLosingWrite() {
 		return wait.Forever, errSessionEnded

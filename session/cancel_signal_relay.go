@@ -196,7 +196,7 @@ func newSignalDeniedError(terminate, needsSuperuser bool) *wire.Error {
 // parseCancelOrTerminateCall returns the parsed call if the batch executes a single call of pg_cancel_backend
 // or pg_terminate_backend and nothing else.
 func (s *session) parseCancelOrTerminateCall(b *batch) (call route.SignalCall, ok bool) {
-	if !b.complete || !s.onLeader || s.txn.ServerStatus() == wire.Failed || s.syntax != sqltext.DefaultSyntax {
+	if !b.complete || !s.onLeader || s.txn.ServerStatus() == wire.Failed || s.settings.Syntax != sqltext.DefaultSyntax {
 		return call, false
 	}
 	var steps []*step

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
@@ -17,7 +18,7 @@ import (
 type database struct {
 	*definitions.Database
 	statements  *prepared.Registry
-	customReads customSettingReads
+	customReads clientsettings.CustomReads
 	snapshots   exportedSnapshots
 	users       map[string]*userState // guarded by Server.mu
 

@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -195,7 +196,7 @@ func (s *session) updateStateAfterCatalogReload() error {
 	s.recheckPins = true
 	err := s.queryAfterBatch(func() error {
 		s.cycle.ReadyStatus, s.cycle.hasExecute, s.cycle.class.Resets = wire.Idle, true, class.Resets
-		s.dirtySettings = route.Union(class.Sets, route.AnySetting)
+		s.settings.Dirty = route.Union(class.Sets, route.AnySetting)
 		return s.refreshSettings()
 	})
 	switch {
@@ -249,7 +250,7 @@ func (s *session) wouldNextvalPin(u *unclassifiedStatements) bool {
 func (s *session) discardLostConn() (hadState bool) {
 	pinned, unresolved := s.pins, s.unresolved
 	s.discardConn()
-	if s.txnSettings == settingsCommitted {
+	if s.settings.InTxn == clientsettings.Committed {
 		return true
 	}
 	if pinned == route.PinDefinition {

@@ -209,3 +209,23 @@ func (s *session) mustWaitForLeaderConn() bool {
 	request := s.poolRequest()
 	return (s.home == nil || s.home.Homeless()) && !s.poolGroup(leader).HasRoom(&request)
 }
+
+// withAnyConn calls the function use with a connection to any usable node, opened with the
+// session's login. The function must leave the connection idle. If it fails, the connection is
+// discarded.
+func (s *session) withAnyConn(use func(*backend.Conn) error) error {
+	s.briefUse = true
+	defer func() { s.briefUse = false }()
+	return s.connectToAnyNodeWithRetry(func(node int) error {
+		c, g, err := s.acquireConn(node, node == s.srv.board.View().Leader)
+		if err != nil {
+			return err
+		}
+		if err := s.useWhileReachable(c, use); err != nil {
+			g.Destroy(c)
+			return err
+		}
+		g.Release(c)
+		return nil
+	})
+}

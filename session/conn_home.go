@@ -36,7 +36,7 @@ func (s *session) assignBackendToClient() error {
 	}
 	g := s.poolGroup(v.Leader)
 	r := s.poolRequest()
-	for r.Exclude = s.connSpec.closedHomes.recentPIDs(time.Now()); !g.HasRoom(&r); r.Exclude = r.Exclude[:len(r.Exclude)-1] {
+	for r.Exclude = s.connSpec.closedHomes.Recent(time.Now()); !g.HasRoom(&r); r.Exclude = r.Exclude[:len(r.Exclude)-1] {
 		if len(r.Exclude) == 0 {
 			return nil
 		}
@@ -61,7 +61,7 @@ func (s *session) assignBackendToClient() error {
 // client received at login), so that other sessions can use it.
 func (s *session) releaseAssignedBackend() {
 	if s.home != nil && !s.home.Gone.Load() {
-		s.connSpec.closedHomes.add(s.pid, time.Now())
+		s.connSpec.closedHomes.Add(s.pid, time.Now())
 		s.home.Gone.Store(true)
 	}
 }

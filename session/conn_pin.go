@@ -3,6 +3,7 @@ package session
 import (
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
@@ -50,8 +51,8 @@ func (s *session) pinConnForSessionState(class *route.Class) {
 		return
 	}
 	pin := class.Pin
-	if len(s.dirtySettings) > maxDirtySettingsLen {
-		s.dirtySettings = route.AnySetting
+	if len(s.settings.Dirty) > clientsettings.MaxDirtyLen {
+		s.settings.Dirty = route.AnySetting
 		s.setPinReasons(s.pins | route.PinSetting)
 	}
 	if s.cycle.failedWithoutEffect() && !class.Multi && !s.txn.IsOnServer() {

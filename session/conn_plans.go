@@ -12,18 +12,18 @@ import (
 // session whose settings differ from those under which other sessions ran such code. Sessions with equal
 // settings keep sharing the plans.
 
-// mayHaveUnrecordedSettings reports whether the batch may run under other settings than s.settings. Local
+// mayHaveUnrecordedSettings reports whether the batch may run under other settings than s.settings.Current. Local
 // settings count only if they affect constants, because row security sets others in every transaction.
 func (s *session) mayHaveUnrecordedSettings() bool {
 	class := &s.cycle.class
-	return s.txn.MayHave(txn.Constants) || class.Constants || s.dirtySettings != "" || class.Sets != "" || s.currentParseSettings() != s.settings.AtParse
+	return s.txn.MayHave(txn.Constants) || class.Constants || s.settings.Dirty != "" || class.Sets != "" || s.settings.CurrentAtParse() != s.settings.Current.AtParse
 }
 
 // recordPlans records that the session is about to run user-defined code on its server connection.
 func (s *session) recordPlans(otherSettings bool) {
 	p := &s.serverConn.Plans
 	if p.Session == 0 {
-		p.Session, p.Settings = s.id, s.settings
+		p.Session, p.Settings = s.id, s.settings.Current
 	} else if p.Session != s.id {
 		p.Session = backend.Unknown
 	}
@@ -35,10 +35,10 @@ func (s *session) recordPlans(otherSettings bool) {
 // matchPlanSettings reports whether the plans were made under settings like the session's. If so, it
 // stores the session's own, so that the next comparison is one of pointers.
 func (s *session) matchPlanSettings(p *backend.Plans) bool {
-	if p.Settings != s.settings && (p.Settings == nil || !giveSamePlans(p.Settings, s.settings)) {
+	if p.Settings != s.settings.Current && (p.Settings == nil || !giveSamePlans(p.Settings, s.settings.Current)) {
 		return false
 	}
-	p.Settings = s.settings
+	p.Settings = s.settings.Current
 	return true
 }
 

@@ -81,5 +81,5 @@ func (s *session) mustReplaceConn(c *backend.Conn) bool {
 		return false
 	}
 	return c.Unfit || s.mayHaveOtherSessionsLastingState(c) ||
-		c.Made != nil && s.connHasOtherSessionsCustomSetting(c) || c.Triggered != nil && s.connNeedsReset(c)
+		c.Made != nil && s.settings.MustNotSee(c, &s.db.customReads) || c.Triggered != nil && s.connNeedsReset(c)
 }

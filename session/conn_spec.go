@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/greeting"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -16,12 +17,12 @@ import (
 // loop share one connSpec if their login parameters are equal.
 type connSpec struct {
 	login            backend.Login
-	fingerprint      string                  // identifies the combination of login.User and login.Params
-	minDialTime      topology.Instant        // connections dialed before this instant are not used
-	groups           []*pool.Group           // indexed by node
-	clientUser       string                  // the user name that the client sent, if the configuration replaces it with login.User
-	closedHomes      *disconnectedClientPIDs // server process IDs of the account's recently disconnected clients; nil after a take-over
-	leaderLoginTrial *login.TrialLogin       // the latest test of whether the leader still accepts these credentials
+	fingerprint      string               // identifies the combination of login.User and login.Params
+	minDialTime      topology.Instant     // connections dialed before this instant are not used
+	groups           []*pool.Group        // indexed by node
+	clientUser       string               // the user name that the client sent, if the configuration replaces it with login.User
+	closedHomes      *greeting.ClosedPIDs // server process IDs of the account's recently disconnected clients; nil after a take-over
+	leaderLoginTrial *login.TrialLogin    // the latest test of whether the leader still accepts these credentials
 }
 
 // clientName returns the user name that the client has logged in with.
@@ -66,7 +67,7 @@ func (cache connSpecCache) intern(a *connSpec) *connSpec {
 // initConnSpec gives the session a new connSpec for the given login, and initializes the state
 // needed to acquire connections.
 func (s *session) initConnSpec(login backend.Login) {
-	s.connSpec = &connSpec{login: login, fingerprint: loginFingerprint(login.User, login.Params)}
+	s.connSpec = &connSpec{login: login, fingerprint: greeting.Fingerprint(login.User, login.Params)}
 	s.shouldStopWaiting = func() bool { return s.waiter.Cancelled || s.srv.graceExpired.Load() || s.waitsForFormerLeader() }
 	s.queuedForLeader = noNode
 	s.affinity.Seed = randomSeed()
@@ -90,6 +91,6 @@ func (s *session) poolRequest() pool.Request {
 	a := s.connSpec
 	return pool.Request{
 		Login: a.login, Fingerprint: a.fingerprint, Since: a.minDialTime,
-		Interrupted: s.shouldStopWaiting, Settings: s.settings, Home: s.home, HomeIn: s.homeGroup, Brief: s.briefUse,
+		Interrupted: s.shouldStopWaiting, Settings: s.settings.Current, Home: s.home, HomeIn: s.homeGroup, Brief: s.briefUse,
 	}
 }

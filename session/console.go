@@ -3,6 +3,7 @@ package session
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/console"
+	"github.com/lsnproxy/lsnproxy/internal/greeting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -24,7 +25,7 @@ func (s *session) serveConsole(startup wire.Startup) error {
 		return err
 	}
 	s.logConnect()
-	if _, err := s.client.Write(s.appendLoginResponse(nil, newServerGreeting(c.StartupParams()).withStartupSettings(nil))); err != nil {
+	if _, err := s.client.Write(s.appendLoginResponse(nil, greeting.New(c.StartupParams()).ForClient(nil))); err != nil {
 		return errSessionEnded
 	}
 	client := console.Client{

@@ -125,7 +125,7 @@ type cursorRequest struct {
 
 // parseCursorRequest parses the current batch as a cursorRequest, and reports whether it is one.
 func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
-	if b.class.Reason != route.ReasonCursor || s.syntax != sqltext.DefaultSyntax {
+	if b.class.Reason != route.ReasonCursor || s.settings.Syntax != sqltext.DefaultSyntax {
 		return r, false
 	}
 	typ, body, rest := cutMessage(s.front.In.Bytes()[:b.size])
@@ -141,7 +141,7 @@ func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
 		r.stmt, r.wantsDescription = s.cycle.Steps[0].Stmt, string(rest) == describePortalMessage+executeSyncMessages
 		ok = ok && typ == wire.Bind && (r.wantsDescription || string(rest) == executeSyncMessages) && requestsTextFormat(r.bindTail)
 	}
-	if !ok || r.stmt != nil && !s.isWellFormedParse(r.stmt.Body) || !s.isValidlyEncoded(r.text) {
+	if !ok || r.stmt != nil && !s.settings.IsWellFormedParse(r.stmt.Body) || !s.settings.IsValidlyEncoded(r.text) {
 		return r, false
 	}
 	r.CursorCommand, ok = route.ParseCursorCommand(r.text)
@@ -201,7 +201,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 // requires that the session's reads may go to followers, and that each value survives conversion to
 // text and back.
 func (s *session) mayBufferCursor(b *batch) bool {
-	style, _ := s.reportedParam("datestyle")
+	style, _ := s.settings.LastReported("datestyle")
 	return !s.txn.IsOpen() && s.serverConn == nil && s.poolMode == ModeTransaction && !s.readOnly &&
 		s.sessionPolicy.Level != placement.LevelLeader && !s.sessionPolicy.Advise && !s.noCursorBuffering && b.shownVariables == nil &&
 		len(s.cursors) < maxCursors && strings.HasPrefix(style, "ISO")

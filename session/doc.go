@@ -52,7 +52,7 @@
 //  3. admitClient sends console and replication clients to serveConsole and serveReplication. For other clients it
 //     calls startSession, which does the remaining steps.
 //  4. initConnSpec records which server connections the session may use.
-//  5. resolveStartupSettings has a server check the client's startup settings, and gets the parameters that the
+//  5. Resolve has a server check the client's startup settings, and gets the parameters that the
 //     server reports. Both results are cached.
 //  6. assignBackendToClient picks a home connection if the pool has room. Server.registerSession applies the client limits
 //     of the database and the role, and creates the cancel key.

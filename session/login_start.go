@@ -2,10 +2,10 @@ package session
 
 import (
 	"errors"
-	"maps"
-	"slices"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/greeting"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -35,9 +35,9 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err != nil {
 		return err
 	}
-	settings, rest := splitStartupParams(params)
+	settings, rest := greeting.SplitParams(params)
 	if s.srv.options().NameHosts {
-		addHostToApplicationName(settings, c.Address())
+		greeting.AddHostToApplicationName(settings, c.Address())
 	}
 	startup.Params = rest
 	s.initConnSpec(s.backendLogin(startup, c))
@@ -46,8 +46,8 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err != nil {
 		return err
 	}
-	account := getOrCreateCachedAccount(found)
-	s.connSpec.minDialTime, s.connSpec.closedHomes = account.ChangedAt, &account.closed
+	account := greeting.CacheOf(found)
+	s.connSpec.minDialTime, s.connSpec.closedHomes = account.ChangedAt, &account.Closed
 	if account.HasLoginTriggers { // login triggers must run on a connection opened for this login
 		s.connSpec.minDialTime = topology.Now()
 	}
@@ -56,7 +56,8 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 			return err
 		}
 	}
-	g, startupSettings, err := s.resolveStartupSettings(account, settings, params)
+	resolver := greeting.Resolver{Cache: account, Login: &s.connSpec.login, Fingerprint: &s.connSpec.fingerprint, Servers: (*greetingServers)(s), Recheck: s.srv.auth.RecheckInterval()}
+	g, startupSettings, err := resolver.Resolve(settings, params)
 	if err != nil {
 		return err
 	}
@@ -72,18 +73,18 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err := s.srv.registerSession(s, policy, startup.Version >= wire.Version32); err != nil {
 		return err
 	}
-	o := g.withStartupSettings(startupSettings)
-	s.syntax, s.settings = o.syntax, o.settings
-	s.cacheDerivedSettings(o.parseContext)
+	o := g.ForClient(startupSettings)
+	s.settings.Syntax, s.settings.Current = o.Syntax, o.Settings
+	s.cacheDerivedSettings(o.ParseContext)
 	s.poolMode = policy.Mode
 	s.db, s.user = s.srv.getOrCreateDatabaseState(s.connSpec.login)
 	s.statements = prepared.NewSet(s.db.statements)
 	if at := int64(account.ChangedAt); account.Altered && at > s.user.alteredAt.Load() {
 		s.user.alteredAt.Store(at)
 	}
-	for name, value := range g.settings.Values { // settings made by a login trigger
-		if _, reported := g.settings.Begun[name]; reported {
-			s.setReportedParam(name, value)
+	for name, value := range g.Settings.Values { // settings made by a login trigger
+		if _, reported := g.Settings.Begun[name]; reported {
+			s.settings.SetReported(name, value)
 		}
 	}
 
@@ -105,8 +106,8 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 }
 
 // appendLoginResponse appends the messages from AuthenticationOk to the first ReadyForQuery.
-func (s *session) appendLoginResponse(buf []byte, o *clientGreeting) []byte {
-	messages := o.messages
+func (s *session) appendLoginResponse(buf []byte, o *greeting.Client) []byte {
+	messages := o.Messages
 	if s.readOnlyEndpoint {
 		messages = withInHotStandbyOn(messages)
 	}
@@ -137,4 +138,19 @@ func (s *session) connectToAnyNodeWithRetry(connect func(node int) error) error 
 	}
 }
 
-func sortedKeys(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }
+// greetingServers implements greeting.Servers.
+type greetingServers session
+
+func (g *greetingServers) WithAnyConn(use func(*backend.Conn) error) error {
+	return (*session)(g).withAnyConn(use)
+}
+
+func (g *greetingServers) AwaitLeader() bool {
+	_, err := (*session)(g).awaitLeaderUntil(wait.After(g.srv.options().LeaderWait))
+	return err == nil
+}
+
+func (g *greetingServers) HasWriteLease(node int) bool {
+	_, ok := g.srv.leaderEpochIfWritable(node)
+	return ok
+}

@@ -33,12 +33,7 @@ func (s *Server) Forget(node int) bool {
 			return false
 		}
 	}
-	s.rejectedSettings.Range(func(key, _ any) bool {
-		if key.(nodeSetting).node == node {
-			s.rejectedSettings.Delete(key)
-		}
-		return true
-	})
+	s.rejectedSettings.Forget(node)
 	return s.pool.Forget(node)
 }
 

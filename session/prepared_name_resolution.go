@@ -21,7 +21,7 @@ import (
 func (s *session) isPreparedOnConn(stmt *prepared.Statement, name string) bool {
 	onConn, parsedAt := &s.serverConn.Statements, s.statements.ParsedAt(name)
 	otherConstants := s.mayAnalyzeWithOtherSettings(stmt)
-	if at := s.serverConn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.hasOtherRole(stmt)) {
+	if at := s.serverConn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.settings.HasOtherRole(stmt)) {
 		parsedAt = at // the server would analyze an older copy again
 	}
 	return onConn.HasSince(stmt.ID, parsedAt) || otherConstants && onConn.HasReservedSince(stmt.ID, parsedAt, s.id)

@@ -2,11 +2,8 @@ package session
 
 import (
 	"cmp"
-	"maps"
-	"slices"
-	"strings"
 
-	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
@@ -25,73 +22,21 @@ import (
 // The original role is only a fallback, because under another role a server may resolve the names again.
 // A copy that a session has used under other settings is reserved for such uses by that session.
 
-// noParseSettings is the result of settingsAtParse for most sessions.
-var noParseSettings = new(backend.Settings)
-
-// settingsAtParse returns the value for settings.AtParse: the settings that affect parsing, except
-// search_path. A statement that kept all settings would keep up to maxSettingsBytes, which no limit counts.
-func settingsAtParse(settings *backend.Settings) *backend.Settings {
-	values := make(map[string]string)
-	for _, name := range setting.ParserSettings {
-		if value, ok := settings.Values[name]; ok && name != "search_path" {
-			values[name] = strings.Clone(value) // the value may be a part of a longer string
-		}
-	}
-	if len(values) == 0 {
-		return noParseSettings
-	}
-	return &backend.Settings{Values: values}
-}
-
-// reportedParserSettings are the settings that affect constants and that a server reports with each
-// ReadyForQuery. The proxy knows their values inside a transaction too, and those of SET LOCAL.
-var reportedParserSettings = [...]string{"client_encoding", "datestyle", "intervalstyle", standardStringsSetting, "timezone"}
-
-// currentParseSettings returns s.settings.AtParse, with the changes that the open transaction is known to have made.
-func (s *clientSettings) currentParseSettings() *backend.Settings {
-	current := s.settings.AtParse
-	if len(s.reportedParams) == 0 {
-		return current
-	}
-	for _, name := range reportedParserSettings {
-		if value, reported := s.reportedParam(name); reported && value != s.settings.Of(name) {
-			values := map[string]string{}
-			maps.Copy(values, current.Values)
-			values[name] = value
-			current = &backend.Settings{Values: values}
-		}
-	}
-	return current
-}
-
-func namesSetting(class *route.Class, name string) bool {
-	return class.Name == name || route.HasSetting(class.Sets, name)
-}
-
-// maySetConstantSetting reports whether statements of this class may change one of route.ConstantSettings,
-// even if only for their transaction.
-func maySetConstantSetting(class *route.Class) bool {
-	return class.Constants || class.SetsComputedName || namesSetting(class, route.AnySetting)
-}
-
 // acquireStatementForParse returns the statement for a client's Parse under a new name. followsSet is true
 // if the server must be asked for the settings that decide its constants and its encoding.
 func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *prepared.Statement, followsSet bool) {
-	c, key, settings := &s.cycle, s.statementSharingKey(), s.currentParseSettings()
+	c, key, settings := &s.cycle, s.statementSharingKey(), s.settings.CurrentAtParse()
 	followsExecute := c.hasExecute || c.HasQueuedExecute()
-	mayDiffer := s.txn.MayHave(txn.LocalSettings) || settings != s.settings.AtParse || followsExecute && (maySetConstantSetting(&b.class) || maySetConstantSetting(&c.class))
+	mayDiffer := s.txn.MayHave(txn.LocalSettings) || settings != s.settings.Current.AtParse || followsExecute && (clientsettings.MaySetConstants(&b.class) || clientsettings.MaySetConstants(&c.class))
 	followsSet = mayDiffer && (prepared.DependsOnConstantSettings(text) || !sqltext.IsASCII(text)) ||
-		followsExecute && (namesSetting(&b.class, "client_encoding") || namesSetting(&c.class, "client_encoding"))
-	if followsSet || key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
+		followsExecute && (clientsettings.MaySet(&b.class, "client_encoding") || clientsettings.MaySet(&c.class, "client_encoding"))
+	if followsSet || key != s.settings.ParseContext || settings != s.settings.Current.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
 		// Even within the session, the text may mean something else than at its last Parse.
 		stmt = s.statements.Registry().AcquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
 		return stmt, followsSet && stmt.Analyzed
 	}
 	return s.statements.Registry().Acquire(key+mark, settings, body, s.db.ChangeCount()), false
 }
-
-// maxComparedPath is the longest search_path that is kept for a statement, or put into a query for it.
-const maxComparedPath = 1 << 10
 
 var parseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
 
@@ -102,55 +47,11 @@ func (s *session) queueParseSettingsQuery(stmt *prepared.Statement) {
 	s.cycle.ClosePortal(exchange.InternalName, step{})
 }
 
-// recordParseSettings stores the result of parseSettingsQuery in stmt, which is private to the session.
-func (s *session) recordParseSettings(stmt *prepared.Statement, row string) {
-	settings, path, values := stmt.Settings, stmt.LocalPath, map[string]string{}
-	maps.Copy(values, settings.Values)
-	for field := range strings.FieldsSeq(row) {
-		name, value, _ := setting.ParseValueField(field)
-		switch {
-		case name == "search_path":
-			path = new(strings.Clone(value[:min(len(value), maxComparedPath+1)]))
-		case name == "role" || name == "session_authorization":
-		case value != s.parseSetting(stmt.Settings, name).Value:
-			values[name] = value
-		}
-	}
-	if !maps.Equal(values, stmt.Settings.Values) {
-		settings = &backend.Settings{Values: values}
-	}
-	stmt.SetParseSettings(settings, path)
-}
-
-// parseSetting returns the value of a setting for a statement that keeps the given settings from its Parse.
-func (s *clientSettings) parseSetting(atParse *backend.Settings, name string) setting.Assignment {
-	value, known := atParse.Values[name]
-	if !known {
-		value, known = s.settings.Base(name)
-	}
-	return setting.Assignment{Name: name, Value: value, HasValue: known}
-}
-
-// hasChangedSince reports whether the session is known to have changed one of the named settings since
-// the first Parse of stmt.
-func (s *clientSettings) hasChangedSince(stmt *prepared.Statement, names ...string) bool {
-	current := s.currentParseSettings()
-	return stmt.Settings != nil && stmt.Settings != current && slices.ContainsFunc(names, func(name string) bool {
-		return s.parseSetting(stmt.Settings, name) != s.parseSetting(current, name)
-	})
-}
-
-// hasOtherConstantSettings reports whether the session is known to have other values of
-// route.ConstantSettings than stmt was first prepared with, and whether that may matter.
-func (s *clientSettings) hasOtherConstantSettings(stmt *prepared.Statement) bool {
-	return stmt.HasConstants && s.hasChangedSince(stmt, route.ConstantSettings...)
-}
-
 // mayAnalyzeWithOtherSettings reports whether a message that is queued now may give the connection's
 // copy of stmt other constants than its first Parse did. Any Bind or Describe can, because a server
 // analyzes a statement again after an invalidation, such as by ANALYZE.
 func (s *session) mayAnalyzeWithOtherSettings(stmt *prepared.Statement) bool {
-	return stmt.HasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.HasQueuedExecute() || s.hasOtherConstantSettings(stmt))
+	return stmt.HasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.HasQueuedExecute() || s.settings.HasOtherConstants(stmt))
 }
 
 // settingsToRestore returns the settings of the first Parse of stmt that a Parse which is queued now may
@@ -163,24 +64,24 @@ func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf [
 	class, followsExecute := &s.cycle.class, s.cycle.HasQueuedExecute()
 	add := func(names ...string) {
 		for _, name := range names {
-			restore = append(restore, s.parseSetting(stmt.Settings, name))
+			restore = append(restore, s.settings.ParseSetting(stmt.Settings, name))
 		}
 	}
 	// The encoding is that of the text, and of the result's column names.
-	changed := s.hasChangedSince(stmt, "client_encoding") || followsExecute && namesSetting(class, "client_encoding")
-	if stmt.Analyzed && changed || !stmt.ASCII && (changed || s.txn.MayHave(txn.Constants) || followsExecute && maySetConstantSetting(class)) {
+	changed := s.settings.HasChangedSince(stmt, "client_encoding") || followsExecute && clientsettings.MaySet(class, "client_encoding")
+	if stmt.Analyzed && changed || !stmt.ASCII && (changed || s.txn.MayHave(txn.Constants) || followsExecute && clientsettings.MaySetConstants(class)) {
 		add("client_encoding")
 	}
 	if !stmt.Analyzed { // the query that restores settings would take a snapshot, so it must be really needed
-		if stmt.HasConstants && s.hasChangedSince(stmt, "backslash_quote", standardStringsSetting) {
-			add("backslash_quote", standardStringsSetting)
+		if stmt.HasConstants && s.settings.HasChangedSince(stmt, "backslash_quote", clientsettings.StandardStrings) {
+			add("backslash_quote", clientsettings.StandardStrings)
 		}
 		return restore, nil
 	}
-	if s.mayAnalyzeWithOtherSettings(stmt) || stmt.HasConstants && followsExecute && maySetConstantSetting(class) {
+	if s.mayAnalyzeWithOtherSettings(stmt) || stmt.HasConstants && followsExecute && clientsettings.MaySetConstants(class) {
 		add(route.ConstantSettings...)
 	}
-	if s.cycle.restoresRole && s.hasChangedSince(stmt, "session_authorization") {
+	if s.cycle.restoresRole && s.settings.HasChangedSince(stmt, "session_authorization") {
 		add("session_authorization")
 	}
 	if s.cycle.restoresRole {
@@ -189,7 +90,7 @@ func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf [
 	if restore == nil || !s.txn.MayHave(txn.LocalSettings) && !(followsExecute && txn.MaySetLocalSettings(class)) {
 		return restore, nil
 	}
-	if path := *cmp.Or(stmt.LocalPath, &s.searchPath); len(path) <= maxComparedPath {
+	if path := *cmp.Or(stmt.LocalPath, &s.settings.SearchPath); len(path) <= clientsettings.MaxComparedPath {
 		onlyIf = []setting.Assignment{{Name: "search_path", Value: path}}
 	}
 	return restore, onlyIf
@@ -227,10 +128,10 @@ func (s *session) prepareFirstStatement() error {
 		return nil
 	}
 	st := &c.Unsent()[0]
-	if st.Type != wire.Bind && st.Type != wire.Describe || st.Stmt == nil || !s.hasChangedSince(st.Stmt, setting.ParserSettings...) {
+	if st.Type != wire.Bind && st.Type != wire.Describe || st.Stmt == nil || !s.settings.HasChangedSince(st.Stmt, setting.ParserSettings...) {
 		return nil
 	}
-	if !s.hasOtherRole(st.Stmt) && (s.txn.IsOnServer() || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.Stmt, st.Name) {
+	if !s.settings.HasOtherRole(st.Stmt) && (s.txn.IsOnServer() || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.Stmt, st.Name) {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
@@ -243,18 +144,13 @@ func (s *session) prepareFirstStatement() error {
 	})
 }
 
-// hasOtherRole reports whether the session is known to have changed its role since a server analyzed stmt.
-func (s *session) hasOtherRole(stmt *prepared.Statement) bool {
-	return stmt.Analyzed && s.hasChangedSince(stmt, "session_authorization", "role")
-}
-
 // prepareUnderEitherRole runs the Parse of stmt that queue appends. If the current role lacks a privilege,
 // it tries again under the role of the first Parse. Errors are ignored.
 func (s *session) prepareUnderEitherRole(stmt *prepared.Statement, queue func()) error {
 	c := &s.cycle
 	c.ErrorResponse = nil
 	err := s.queryIgnoringErrors(queue)
-	if err != nil || !s.hasOtherRole(stmt) || !c.FailedWith(sqlstate.InsufficientPrivilege) {
+	if err != nil || !s.settings.HasOtherRole(stmt) || !c.FailedWith(sqlstate.InsufficientPrivilege) {
 		return err
 	}
 	c.restoresRole = true

@@ -113,7 +113,7 @@ func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
 // SQL EXECUTE that runs st.
 func (s *session) mergeClassOfExecuteTarget(c *route.Class, st *prepared.Statement) {
 	executed := sqltext.Unreadable // assumed if st cannot be classified or is itself an EXECUTE
-	if s.syntax == sqltext.DefaultSyntax {
+	if s.settings.Syntax == sqltext.DefaultSyntax {
 		if k := st.Classify(s.db.CatalogOrBuiltin()).Class; k.Prepared != route.PreparedExecute {
 			executed = k
 		}
@@ -151,7 +151,7 @@ func (s *session) useClientStatementNames() error {
 		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.cycle.Sync) })
 		for name, stmt := range s.statements.All() {
 			// in a transaction, one failed Parse makes the later ones fail
-			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.hasOtherRole(stmt)) {
+			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.settings.HasOtherRole(stmt)) {
 				err = s.prepareUnderEitherRole(stmt, func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
 			}
 		}
@@ -240,7 +240,7 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 	case st.Type == wire.Parse:
 		if st.Form == exchange.FormDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.Stmt, st.Form = s.statements.Registry().Acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), exchange.FormNormal
+			st.Stmt, st.Form = s.statements.Registry().Acquire(s.statementSharingKey(), s.settings.Current.AtParse, body, s.db.ChangeCount()), exchange.FormNormal
 		}
 		if _, exists := connStmts.Own[st.Name]; !exists {
 			st.NameChange = exchange.NameAdded

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -145,12 +146,12 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
 			b.countLastStatementIfRead()
-			b.addHint(variable.ParseHint(s.syntax.Masked(text)))
+			b.addHint(variable.ParseHint(s.settings.Syntax.Masked(text)))
 		} else {
 			b.mergeClass(malformedClass)
 		}
 		// A malformed Query does not drop the unnamed statement.
-		if (s.statements.Unnamed != nil || s.statements.UnnamedTooLong || b.mixesProtocols) && st.Form != exchange.FormBlocked && !s.isWellFormedQuery(wire.Body(msg)) {
+		if (s.statements.Unnamed != nil || s.statements.UnnamedTooLong || b.mixesProtocols) && st.Form != exchange.FormBlocked && !s.settings.IsWellFormedQuery(wire.Body(msg)) {
 			st.Form = exchange.FormMaybeUnreadable
 		}
 		b.needsServer, b.complete = true, true
@@ -214,12 +215,12 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		s.cycle.parsedAt = backend.Tick()
 	}
 	if st.Form != exchange.FormDuplicateName {
-		st.Stmt.RecordSyntax(s.syntax)
+		st.Stmt.RecordSyntax(s.settings.Syntax)
 	}
-	syntaxMayChange := namesSetting(&b.class, standardStringsSetting) || namesSetting(&s.cycle.class, standardStringsSetting)
+	syntaxMayChange := clientsettings.MaySet(&b.class, clientsettings.StandardStrings) || clientsettings.MaySet(&s.cycle.class, clientsettings.StandardStrings)
 	s.addStatementToBatch(b, st.Stmt)
 	if syntaxMayChange && bytes.IndexByte(text, '\\') >= 0 { // the server has not reported yet how it reads a backslash
-		other := s.readingOf(st.Stmt.ASCII)
+		other := s.settings.ReadingOf(st.Stmt.ASCII)
 		other.StandardStrings = !other.StandardStrings
 		b.mergeClass(st.Stmt.ClassifyAs(s.db.CatalogOrBuiltin(), other).Class)
 	}

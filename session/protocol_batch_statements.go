@@ -22,15 +22,15 @@ func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 			switch st := &s.cycle.Steps[i]; {
 			case st.Type == wire.Query:
 				text, _, _ := wire.CString(s.stepBody(st))
-				text, ok := s.readingOf(sqltext.IsASCII(text)).MaskForCatalog(text)
+				text, ok := s.settings.ReadingOf(sqltext.IsASCII(text)).MaskForCatalog(text)
 				if !ok { // one may end the transaction, and another read
 					if yield(route.Class{}) {
 						yield(route.Class{})
 					}
 					return
 				}
-				for part := range route.Statements(text, s.syntax.StandardStrings) {
-					if !yield(route.Classify(part, s.syntax.StandardStrings, s.db.CatalogOrBuiltin())) {
+				for part := range route.Statements(text, s.settings.Syntax.StandardStrings) {
+					if !yield(route.Classify(part, s.settings.Syntax.StandardStrings, s.db.CatalogOrBuiltin())) {
 						return
 					}
 				}

@@ -1,8 +1,6 @@
 package session
 
 import (
-	"bytes"
-
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -22,12 +20,12 @@ func (s *session) classifySQL(text []byte) route.Class {
 
 // classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
 func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
-	masked, ok := s.readingOf(sqltext.IsASCII(text)).MaskForCatalog(text)
+	masked, ok := s.settings.ReadingOf(sqltext.IsASCII(text)).MaskForCatalog(text)
 	if !ok {
 		return sqltext.Unreadable, route.Unparsable
 	}
 	names := s.db.CatalogOrBuiltin()
-	c, fingerprint := sqltext.Identify(masked, s.syntax.StandardStrings, names)
+	c, fingerprint := sqltext.Identify(masked, s.settings.Syntax.StandardStrings, names)
 	s.adjustClassForSessionState(&c, text, names)
 	return c, fingerprint
 }
@@ -50,29 +48,6 @@ func (s *session) classifyUnreadMessage(typ byte, body []byte) (class route.Clas
 	return class, false
 }
 
-// sendsNamesAsInCatalog reports whether names that are not ASCII have the same bytes in the client's
-// statements as in the catalog. That has them in UTF-8, or unconverted if the database is SQL_ASCII.
-func (s *session) sendsNamesAsInCatalog() bool {
-	client, _ := s.reportedParam("client_encoding")
-	server, _ := s.reportedParam("server_encoding")
-	return client == "UTF8" || server == "SQL_ASCII" || client == "SQL_ASCII" && server == "UTF8"
-}
-
-// readingOf returns how the session reads a text. The encoding does not matter if the text is ASCII.
-func (s *session) readingOf(ascii bool) sqltext.Reading {
-	if ascii {
-		return sqltext.Reading{Syntax: sqltext.Syntax{StandardStrings: s.syntax.StandardStrings}}
-	}
-	return sqltext.Reading{Syntax: s.syntax, MasksNames: s.syntax.Encoding == route.EncodingASCIISafe && !s.sendsNamesAsInCatalog()}
-}
-
-// readStatement returns the class of a prepared statement apart from the session's state.
-func (s *session) readStatement(st *prepared.Statement, names *route.Catalog) *prepared.Class {
-	reading := s.readingOf(st.ASCII)
-	reading.StandardStrings = s.parsedWithStandardStrings(st)
-	return st.ClassifyAs(names, reading)
-}
-
 func (s *session) classifyStatement(st *prepared.Statement) route.Class {
 	c, _ := s.classifyStatementWithHint(st)
 	return c
@@ -80,10 +55,10 @@ func (s *session) classifyStatement(st *prepared.Statement) route.Class {
 
 func (s *session) classifyStatementWithHint(st *prepared.Statement) (route.Class, *variable.Hint) {
 	names := s.db.CatalogOrBuiltin()
-	read := s.readStatement(st, names)
+	read := s.settings.Classify(st, names)
 	c := read.Class
-	if s.mayHaveBeenReadDifferently(st) { // in the middle of a batch, a server prepares it under the current syntax
-		if now := st.ClassifyAs(names, s.readingOf(st.ASCII)).Class; now != c {
+	if s.settings.MayHaveBeenReadDifferently(st) { // in the middle of a batch, a server prepares it under the current syntax
+		if now := st.ClassifyAs(names, s.settings.ReadingOf(st.ASCII)).Class; now != c {
 			c = route.Join(c, now)
 		}
 		c.Footprint = route.Footprint{}
@@ -92,28 +67,6 @@ func (s *session) classifyStatementWithHint(st *prepared.Statement) (route.Class
 		s.adjustClassForSessionState(&c, st.SQL(), names)
 	}
 	return c, read.Hint
-}
-
-// parsedWithStandardStrings returns the value of standard_conforming_strings under which servers prepare st.
-func (s *session) parsedWithStandardStrings(st *prepared.Statement) bool {
-	if st.Settings == nil || st.Settings == s.currentParseSettings() {
-		return s.syntax.StandardStrings
-	}
-	value, changed := st.Settings.Values[standardStringsSetting]
-	if !changed {
-		value = s.settings.Begun[standardStringsSetting]
-	}
-	return value != "off"
-}
-
-const standardStringsSetting = "standard_conforming_strings"
-
-// mayHaveBeenReadDifferently reports whether the session's syntax has changed since it prepared st, in
-// a way that can move the end of a string. The statement may then read other tables than its class says.
-func (s *session) mayHaveBeenReadDifferently(st *prepared.Statement) bool {
-	changed := st.HasDefaultSyntax() != (s.syntax == sqltext.DefaultSyntax) ||
-		st.Settings != s.settings.AtParse && s.parsedWithStandardStrings(st) != s.syntax.StandardStrings
-	return changed && bytes.IndexByte(st.SQL(), '\\') >= 0
 }
 
 // adjustClassForSessionState extends the classification c with effects that depend on the session, such as
@@ -150,7 +103,7 @@ func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, n
 			s.cycle.unresolved = make(map[string]unclassifiedStatementInfo)
 		}
 		if _, ok := s.cycle.unresolved[string(text)]; !ok { // the lookup does not copy the text
-			s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{reading: s.readingOf(sqltext.IsASCII(text)), changesSchema: c.Schema, changesDefaults: c.Defaults}
+			s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{reading: s.settings.ReadingOf(sqltext.IsASCII(text)), changesSchema: c.Schema, changesDefaults: c.Defaults}
 		}
 	}
 	c.Sets = route.Union(c.Sets, route.AnySetting)

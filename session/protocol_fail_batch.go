@@ -81,7 +81,7 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 
 // sendReadyForQuery ends the response to a batch with ReadyForQuery.
 func (s *session) sendReadyForQuery() error {
-	s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, s.txn.Status()) })
+	s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return s.settings.AppendReadyForQuery(b, s.txn.Status()) })
 	return s.flushToClient()
 }
 

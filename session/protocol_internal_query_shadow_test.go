@@ -28,12 +28,12 @@ func queriesOnClientConnections() []string {
 	change := setting.DiffAfterReset(values, true)
 	return append(change.Commands,
 		strings.Replace(change.Reset, "RESET ALL; ", "", 1), // which would remove the shadows from the path
-		strings.Replace(buildSettingsTrial(names, values), "; RESET ALL", "", 1),
+		strings.Replace(greeting.buildSettingsTrial(names, values), "; RESET ALL", "", 1),
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false, "app.text"), setting.AtDefaultQuery(names),
 		setting.SetLocalQuery(" app.text=c3a9 role=6e6f6e65"), string(bytes.TrimRight(withoutRows([]byte("SELECT 1;\x00"), true), "\x00")),
 		pinCheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
 		buildOpenCursorsQuery([]string{"c"}), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"), parseSettingsQuery,
-		readOnlySourceQuery, mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),
+		greeting.readOnlySourceQuery, mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),
 		setting.SwapQuery([]setting.Assignment{{Name: "timezone"}, {Name: "role", Value: "postgres", HasValue: true}},
 			[]setting.Assignment{{Name: "search_path", Value: "tenant, pg_catalog"}}),
 	)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -106,7 +107,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			return s.writeVariableRow(st.Name)
 		}
 		if !forward && st.Result == exchange.ResultParseSettings {
-			s.recordParseSettings(st.Stmt, string(exchange.FirstColumn(msg)))
+			s.settings.RecordAtParse(st.Stmt, string(exchange.FirstColumn(msg)))
 		} else if !forward {
 			c.StoreRow(st.Result, msg)
 		} else if c.signal != nil {
@@ -155,17 +156,18 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		}
 		// Do not tell the client whether the node is a standby, or repeat values that the client
 		// already has.
-		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) {
+		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Current.Of(strings.ToLower(name)) {
 			return nil
 		}
 		if !forward && !c.forwardParams { // caused by the proxy's own query, which set a value that the client already knows
 			break
 		}
-		if len(s.reportedParams) >= maxReportedParams {
+		if len(s.settings.Reported) >= maxReportedParams {
 			return &connLostError{cause: errors.New("server reported too many parameters")}
 		}
-		forward = !s.deferParameterStatusIfNeeded(name, forward)
-		s.recordParameterStatus(name, value)
+		forward = !s.settings.DeferIfNeeded(s.serverConn, name, forward)
+		s.settings.RecordReport(name, value)
+		c.paramReported = true
 	case wire.NoticeResponse:
 		switch prepares := st != nil && st.Type == wire.Parse && st.Stmt != nil; {
 		case st != nil && !st.SyncsSettings() && s.srv.options().SyncCommits && isSyncWaitWarning(msg):
@@ -209,7 +211,7 @@ func (s *session) recordCompletedStep(st *step) {
 	case st.Type == wire.Parse:
 		s.completeParse(st)
 		if s.pins == route.PinNone { // otherwise the statement may use what only this session has
-			st.Stmt.RecordAccepted(s.parseContext, s.connSpec.fingerprint, s.db.Generation())
+			st.Stmt.RecordAccepted(s.settings.ParseContext, s.connSpec.fingerprint, s.db.Generation())
 		}
 	case st.Type == wire.Close && st.TargetType == 'S': // the server received this Close because the connection uses the client's statement names
 		s.statements.Forget(st.Name)
@@ -295,9 +297,9 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 func (s *session) canForwardReadyForQuery() bool {
 	c := &s.cycle
 	switch {
-	case !c.allClientResponsesReceived(), s.txn.IsDeferred(), s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
+	case !c.allClientResponsesReceived(), s.txn.IsDeferred(), s.settings.HasDeferred(), s.tokenState.IsTokenReportDue(), c.class.Signals:
 		return false
-	case c.ReadyStatus == wire.InTx && (c.class.Reset != route.ResetNone || classifyReset(&c.class, s.defaultsUse) != noReset || s.checksMarkerInTxn()):
+	case c.ReadyStatus == wire.InTx && (c.class.Reset != route.ResetNone || clientsettings.MayReset(&c.class, s.defaultsUse) || s.checksMarkerInTxn()):
 		return false
 	case c.ReadyStatus != wire.Idle && c.commit != noCommit:
 		return false
@@ -337,9 +339,11 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	if st.SyncsSettings() {
 		serverErr := wire.DecodeError(msg)
 		if !s.onLeader {
-			s.srv.recordRejectedSetting(s.serverConn, serverErr)
+			s.srv.rejectedSettings.Record(s.serverConn, serverErr, s.srv.board.View().Nodes[s.serverConn.Node].Address, s.srv.log)
 		}
-		s.prepareToRetrySettings(serverErr)
+		denied := serverErr.Code == sqlstate.InsufficientPrivilege
+		s.settingsDenied = s.settingsDenied || denied
+		s.settings.PrepareRetry(denied)
 		return &settingsSyncError{serverErr}
 	}
 	s.restoreConnSettingsAfterRollback()
@@ -364,7 +368,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	c.recordFailedStep(msg)
 	stmt := st.Stmt
-	if st.Type == wire.Parse && st.Action != exchange.ActionConsume && st.Form != exchange.FormMalformed && stmt.Unnamed && !(st.RejectedAsMalformed && !s.isWellFormedParse(stmt.Body)) {
+	if st.Type == wire.Parse && st.Action != exchange.ActionConsume && st.Form != exchange.FormMalformed && stmt.Unnamed && !(st.RejectedAsMalformed && !s.settings.IsWellFormedParse(stmt.Body)) {
 		s.statements.Unnamed, s.statements.UnnamedTooLong = nil, false
 	}
 	if !simple {
@@ -372,7 +376,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	if c.responseHeld && s.isFollowerRefusal(string(wire.Field(msg, 'C'))) {
 		c.retrySQLState = string(wire.Field(msg, 'C'))
-		s.defaultSerializable = s.defaultSerializable || string(wire.Field(msg, 'R')) == "GetSerializableTransactionSnapshot"
+		s.settings.DefaultSerializable = s.settings.DefaultSerializable || string(wire.Field(msg, 'R')) == "GetSerializableTransactionSnapshot"
 		return nil
 	}
 	c.failed = true

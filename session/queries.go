@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
@@ -98,8 +97,8 @@ func (s *session) attachStatsEntryToBind(b *batch, st *step) {
 	names := s.db.CatalogOrBuiltin()
 	k := st.Stmt.Classify(names)
 	class := &k.Class
-	if s.syntax.Encoding != route.EncodingASCIISafe { // that class is for the unmasked text
-		class = &s.readStatement(st.Stmt, names).Class
+	if s.settings.Syntax.Encoding != route.EncodingASCIISafe { // that class is for the unmasked text
+		class = &s.settings.Classify(st.Stmt, names).Class
 	}
 	s.attachStatsEntryOrBlock(b, st, st.Stmt.SQL(), class, st.Stmt.Fingerprint(k))
 }
@@ -119,7 +118,7 @@ func (s *session) statsEntryForStatement(text []byte, class *route.Class, finger
 	}
 	e := table.Find(key)
 	if e == nil {
-		normalized, check := route.Normalize(s.syntax.Masked(text), s.syntax.StandardStrings)
+		normalized, check := route.Normalize(s.settings.Syntax.Masked(text), s.settings.Syntax.StandardStrings)
 		if check != fingerprint { // the syntax has changed since the statement was prepared
 			return s.statsEntryForUnparsableSQL()
 		}
@@ -130,7 +129,7 @@ func (s *session) statsEntryForStatement(text []byte, class *route.Class, finger
 		return e
 	}
 	e.CatalogID, e.Reason, e.Cause = catalog.ID(), class.Reason, nil
-	if class.Kind == route.Write && s.syntax == sqltext.DefaultSyntax {
+	if class.Kind == route.Write && s.settings.Syntax == sqltext.DefaultSyntax {
 		e.Cause = route.FindCause(text, true, catalog)
 	}
 	if e.Cause == nil && class.Kind != route.Read {
@@ -262,15 +261,4 @@ func (s *session) logSlowQuery(e *querystats.Entry, took time.Duration, count in
 	}
 	s.srv.log.Info("slow query", "duration", took.Round(time.Microsecond), "fingerprint", e.Fingerprint.String(), "query", e.Text,
 		"statements", count, "failed", failed, "node", node, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", e.Database)
-}
-
-// sanitizeForClient replaces each non-ASCII character in the text with "?", unless client_encoding is UTF8.
-func (s *session) sanitizeForClient(text string) string {
-	isUTF8 := s.settings.Of("client_encoding") == "UTF8"
-	return string(bytes.Map(func(r rune) rune {
-		if r >= utf8.RuneSelf && !isUTF8 {
-			return '?'
-		}
-		return r
-	}, []byte(text)))
 }

@@ -64,7 +64,7 @@ func (s *session) markIfStatementBlocked(st *step, text []byte, class *route.Cla
 	}
 	blocked := s.srv.isBlocked(fingerprint) && isBlockable(class)
 	if !blocked && class.Multi && st.Type == wire.Query {
-		fingerprint, blocked = s.findBlockedStatement(s.syntax.Masked(text))
+		fingerprint, blocked = s.findBlockedStatement(s.settings.Syntax.Masked(text))
 	}
 	if !blocked {
 		return false
@@ -79,9 +79,9 @@ func (s *session) markIfStatementBlocked(st *step, text []byte, class *route.Cla
 // findBlockedStatement returns the fingerprint of the first blocked statement in a multi-statement query
 // string.
 func (s *session) findBlockedStatement(text []byte) (route.Fingerprint, bool) {
-	for part := range route.Statements(text, s.syntax.StandardStrings) {
-		if f := route.FingerprintOf(part, s.syntax.StandardStrings); s.srv.isBlocked(f) {
-			if class := route.Classify(part, s.syntax.StandardStrings, nil); isBlockable(&class) {
+	for part := range route.Statements(text, s.settings.Syntax.StandardStrings) {
+		if f := route.FingerprintOf(part, s.settings.Syntax.StandardStrings); s.srv.isBlocked(f) {
+			if class := route.Classify(part, s.settings.Syntax.StandardStrings, nil); isBlockable(&class) {
 				return f, true
 			}
 		}

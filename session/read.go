@@ -179,7 +179,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
 	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.waiter.Cancelled: // for example, the follower has not yet replayed the creation of the session's role
-	case isSettingsSyncError(err) && s.settingsDenied && t.leaderRetries < maxLeaderAttempts-1 && !s.waiter.Cancelled: // see prepareToRetrySettings
+	case isSettingsSyncError(err) && s.settingsDenied && t.leaderRetries < maxLeaderAttempts-1 && !s.waiter.Cancelled: // see PrepareRetry
 		t.leaderRetries++
 	default:
 		return false

@@ -48,7 +48,7 @@ func (s *session) avoidNodeUnlessLast(t *readAttempts, node int) {
 // recreateFailedTxnOnFollower recreates the session's failed transaction on a follower, for a
 // read-only database.
 func (s *session) recreateFailedTxnOnFollower(b *batch) error {
-	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
+	s.settings.DeferMessages(s.revertReportedParams())
 	_, err := s.acquireFollowerConn(b)
 	if s.serverConn == nil {
 		return err

@@ -78,7 +78,7 @@ func (s *session) Try() (done bool) {
 // idle outside a transaction and holds no server connection.
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
-		s.syntax == sqltext.DefaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.statements.UnnamedTooLong &&
+		s.settings.Syntax == sqltext.DefaultSyntax && s.settings.Dirty == "" && !s.settings.DefaultSerializable && !s.statements.UnnamedTooLong &&
 		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && s.txn == (txn.Txn{}) && s.unresolvedOnLostConn == nil
 }
 
@@ -150,7 +150,7 @@ func (s *session) tryAcquireConn() bool {
 // setup first. It returns false if the read must continue on the general path, in a task.
 func (s *session) sendShortcutRequest() bool {
 	c, request := s.serverConn, &s.shortcut.request
-	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || s.mustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed(&s.shortcut.route) {
+	if s.cancelledOrHungUp() || c.Settings != s.settings.Current || s.connNeedsReset(c) || s.mustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed(&s.shortcut.route) {
 		return false
 	}
 	s.recordSessionAsConnUser()

@@ -17,8 +17,8 @@ import (
 // shortcutGuards returns the fields that keep a session off the shortcut unless they have their usual value.
 func shortcutGuards(s *session) []any {
 	return []any{
-		&s.db, &s.config, &s.syntax, &s.dirtySettings,
-		&s.defaultSerializable, &s.statements.UnnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.txn,
+		&s.db, &s.config, &s.settings.Syntax, &s.settings.Dirty,
+		&s.settings.DefaultSerializable, &s.statements.UnnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.txn,
 		&s.unresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}
 }
@@ -35,15 +35,15 @@ func shortcutNonGuards(s *session) map[string][]any {
 		"used or updated by the shortcut as by a task": {
 			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
 			&s.tracksReads, &s.affinity, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
-			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.excessBytes, &s.traffic,
+			&s.home, &s.homeGroup, &s.settings.Current, &s.statements, &s.excessBytes, &s.traffic,
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.waiter.Cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
-			&s.txnSettings, &s.epoch, &s.unresolved, &s.portalPurposes, &s.dryRunTxn,
+			&s.settings.InTxn, &s.epoch, &s.unresolved, &s.portalPurposes, &s.dryRunTxn,
 		},
 		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
-			&s.sequenceClaim, &s.ddlCatalogLoad, &s.reportedParams, &s.parseContext, &s.searchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
+			&s.sequenceClaim, &s.ddlCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
 		},
 	}
 }
@@ -87,7 +87,7 @@ func TestShortcutGuards(t *testing.T) {
 	for i := range shortcutGuards(new(session)) {
 		s := &session{srv: new(Server), client: new(reactor.Conn)}
 		s.srv.config.Store(new(activeConfig))
-		s.db, s.config, s.syntax, s.connSpec = new(database), s.srv.options(), sqltext.DefaultSyntax, emptyConnSpec
+		s.db, s.config, s.settings.Syntax, s.connSpec = new(database), s.srv.options(), sqltext.DefaultSyntax, emptyConnSpec
 		if !s.shortcutEligible() || !s.canContinueNormally() {
 			t.Fatal("an ordinary session is not eligible for the shortcut")
 		}

@@ -38,7 +38,7 @@ const (
 // matchSimpleRead reports whether the client's buffer holds exactly one simple read, and if so
 // fills in r.
 func (s *session) matchSimpleRead(r *simpleRead) bool {
-	return s.matchSimpleMessages(r) && (r.stmt != nil && r.stmt.ASCII || sqltext.IsASCII(r.text) || s.sendsNamesAsInCatalog())
+	return s.matchSimpleMessages(r) && (r.stmt != nil && r.stmt.ASCII || sqltext.IsASCII(r.text) || s.settings.SendsNamesAsInCatalog())
 }
 
 func (s *session) matchSimpleMessages(r *simpleRead) bool {
@@ -69,7 +69,7 @@ func (s *session) matchSimpleMessages(r *simpleRead) bool {
 		k := st.Classify(catalog)
 		*r = simpleRead{stmt: st, parsedAt: s.statements.ParsedAt(string(name)), text: st.SQL(), bindTail: values, class: &k.Class, fingerprint: st.Fingerprint(k)}
 		return r.matchExecuteAndSync(rest, "2CZ", "2TCZ") && k.IsSimpleRead && !st.HadConflict.Load() &&
-			!s.mayHaveBeenReadDifferently(st) && !s.hasOtherConstantSettings(st)
+			!s.settings.MayHaveBeenReadDifferently(st) && !s.settings.HasOtherConstants(st)
 	}
 	return false
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/greeting"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -63,7 +64,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	}
 	srv.counters.Replications.Add(1)
 	s.logConnect()
-	s.front.Pipe(conn.Net, s.appendLoginResponse(nil, newServerGreeting(conn.Params).withStartupSettings(nil)), srv.closing.Load)
+	s.front.Pipe(conn.Net, s.appendLoginResponse(nil, greeting.New(conn.Params).ForClient(nil)), srv.closing.Load)
 	return errSessionEnded
 }
 

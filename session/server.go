@@ -13,6 +13,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/handshake"
@@ -123,7 +124,7 @@ type Server struct {
 	barrier           pauseBarrier
 	peerClients       PeerClients // nil if there are no other proxies
 	cutover           cutoverState
-	rejectedSettings  sync.Map // settings that a node has rejected; the keys have type nodeSetting
+	rejectedSettings  clientsettings.Rejections
 	logLimiter        stats.LogLimiter
 	standbyChecker    *standbycheck.Checker
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked

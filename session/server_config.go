@@ -55,7 +55,7 @@ func (s *session) applyConfig(o *activeConfig) {
 	}
 	var set []variable.Assignment
 	for _, name := range variable.Names {
-		if value, ok := s.settings.Values[variable.Prefix+name]; ok {
+		if value, ok := s.settings.Current.Values[variable.Prefix+name]; ok {
 			set = append(set, variable.Assignment{Name: name, Value: value})
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
@@ -38,10 +39,11 @@ type session struct {
 	clientIdentity   // login.go: the client's identity
 	consistencyState // session_token.go: the read policy and the token
 	heldConn         // conn_acquire.go: the held server connection
-	clientSettings   // settings.go: the session's settings
 	endState         // cancel_hangup.go: signs that the session is about to end
 	trafficState     // stats_traffic.go: traffic statistics
 
+	settings       clientsettings.State
+	serverTimeouts serverTimeouts
 	txn            txn.Txn
 	statements     prepared.Set
 	portalPurposes map[string]portalPurpose // the portals whose rows the proxy replaces, by name
@@ -226,7 +228,7 @@ func (s *session) releaseConn() {
 	c, g := s.serverConn, s.group
 	s.serverConn, s.group = nil, nil   // new cancel requests no longer reach the connection
 	closed := s.awaitCancelRequests(c) // one in flight must not hit the next session's query
-	s.recordUnqueriedCustomSettings(c)
+	s.settings.RecordUnqueried(c)
 	s.forgetExportedSnapshots()
 	// if the commands that apply the session's settings were never sent, c.Settings does not match
 	// the server

@@ -89,7 +89,7 @@ func (s *session) updateTokenAndSettings() error {
 	if c.class.Local && c.hasExecute && !c.failedWithoutEffect() {
 		// record the custom settings now; the connection may be released before their values are
 		// queried
-		s.recordLocalCustomSettings(c.class.Made())
+		s.settings.RecordLocalCustom(c.class.Made())
 	}
 	if err := s.restoreStartupDefaults(); err != nil {
 		return err
@@ -138,7 +138,7 @@ func (s *session) writeTokenAndReadyForQuery() {
 		token := string(s.srv.board.View().Token(s.tokenState.TakeTokenReport()).Append(text[:0]))
 		s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
 	}
-	s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
+	s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return s.settings.AppendReadyForQuery(p, ready) })
 }
 
 // updateToken advances the session's token to cover what the batch wrote or read.

@@ -1,12 +1,8 @@
 package session
 
 import (
-	"strings"
-
-	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -20,9 +16,6 @@ const (
 	// maxParseLen is the longest Parse message that is buffered. It exceeds maxQueryLen because a
 	// statement that is too long to store pins its session to the connection that prepared it.
 	maxParseLen = 32 << 20
-
-	maxSettingsBytes    = 1 << 20   // for the settings of one session
-	maxDirtySettingsLen = 128 << 10 // for the names of the settings that one transaction changes
 
 	// entryOverhead is roughly what a stored statement or setting needs besides its text.
 	entryOverhead = 256
@@ -52,27 +45,6 @@ func (s *session) mustStreamMessage(data []byte, typ byte, size int) bool {
 		return false
 	}
 	return !s.statements.HasRoom(size, data[wire.HeaderLen] == 0)
-}
-
-// wouldExceedSettingsLimit reports whether a statement changes a setting that the proxy may not store.
-// That pins the session, so the statement must run on the leader.
-func (s *session) wouldExceedSettingsLimit(class *route.Class) bool {
-	added := len(class.Sets)
-	for name := range strings.FieldsSeq(class.Made()) {
-		if !s.hasCustomSetting(name) {
-			added += len(name) + 1
-		}
-	}
-	return added > 0 && (len(s.dirtySettings)+added+2 > maxDirtySettingsLen || class.Reset == route.ResetNone && areSettingsTooLarge(s.settings))
-}
-
-// areSettingsTooLarge reports whether a session has as many settings as the proxy stores.
-func areSettingsTooLarge(settings *backend.Settings) bool {
-	size := 0
-	for name, value := range settings.Values {
-		size += len(name) + len(value) + entryOverhead
-	}
-	return size > maxSettingsBytes
 }
 
 // textScan limits a search through the texts of a batch's prepared statements. A short batch can

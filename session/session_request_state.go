@@ -22,7 +22,6 @@ type requestState struct {
 	readQueue readQueue
 	reserved  reservedConn
 	cycle     cycle
-	deferred  deferredReports
 	// commands that give the connection the session's settings, to be sent before the next batch
 	pendingSettings *setting.Change
 	settingsDenied  bool   // a server has denied the session's settings during this batch
@@ -41,15 +40,6 @@ type requestState struct {
 	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
 	capture *capturedResponse // if not nil, the response is written here instead of to the client
 }
-
-// deferredReports holds parameter changes that are reported to the client just before
-// ReadyForQuery.
-type deferredReports struct {
-	messages []byte
-	params   map[string]string // parameters that may have changed, with the values last sent to the client
-}
-
-func (l *deferredReports) hasAny() bool { return l.messages != nil || l.params != nil }
 
 // maxFreeRequestStates is the maximum length of a loop's free list of request states.
 const maxFreeRequestStates = 64
@@ -82,7 +72,7 @@ func (s *session) releaseRequestStateIfIdle() {
 	}
 	rs.front.Out.Shrink()
 	rs.cycle.releaseBuffers(s.loopState)
-	if !s.ended && (s.serverConn != nil || s.txn.IsOpen() || rs.hasPendingData()) {
+	if !s.ended && (s.serverConn != nil || s.txn.IsOpen() || s.settings.HasDeferred() || rs.hasPendingData()) {
 		return
 	}
 	*rs = requestState{front: frontend.Conn{Out: rs.front.Out.Emptied()}}
@@ -98,8 +88,7 @@ func (s *session) releaseRequestState() {
 	s.requestState = nil
 }
 
-// hasPendingData reports whether the request state holds buffered input or output, unsent parameter
-// changes, or buffered cursor rows.
+// hasPendingData reports whether the request state holds buffered input, output or cursor rows.
 func (rs *requestState) hasPendingData() bool {
-	return rs.front.In.Attached() || rs.front.BytesToSkip > 0 || rs.serverOutBuf != nil || rs.front.Out.HasCopy() || rs.deferred.hasAny() || len(rs.cursors) > 0
+	return rs.front.In.Attached() || rs.front.BytesToSkip > 0 || rs.serverOutBuf != nil || rs.front.Out.HasCopy() || len(rs.cursors) > 0
 }

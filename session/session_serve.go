@@ -126,7 +126,7 @@ func (s *session) dispatchBatch(b *batch) error {
 	s.briefUse = s.onlyPreparesOrDescribes(b)
 	s.checkIfBatchUsesStartupDefaults()
 	if b.class.Reads != "" {
-		s.recordCustomSettingReads(b.class.Reads)
+		s.settings.RecordCustomReads(&s.db.customReads, b.class.Reads)
 	}
 	if follower, err := s.followerOfImportedSnapshot(b); err != nil {
 		return err
@@ -179,7 +179,7 @@ func (s *session) onlyPreparesOrDescribes(b *batch) bool {
 
 // mayRunOnFollower reports whether a follower may serve the batch.
 func (s *session) mayRunOnFollower(b *batch) bool {
-	return !b.mixesProtocols && !s.defaultSerializable && !s.wouldExceedSettingsLimit(&b.class) && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.hasAllSettings(b.class.Reads)) ||
+	return !b.mixesProtocols && !s.settings.DefaultSerializable && !s.settings.WouldExceedLimit(&b.class) && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.settings.HasAll(b.class.Reads)) ||
 		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
 }
 

@@ -222,6 +222,6 @@ func (s *session) abortRequest(e *wire.Error) {
 func (s *session) logTimeout(e *wire.Error) {
 	if s.srv.options().Logging.Errors {
 		s.srv.logLimiter.Warn(s.srv.log, time.Now(), e.Message, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(),
-			"database", s.connSpec.login.Database, "application_name", s.settings.Of("application_name"))
+			"database", s.connSpec.login.Database, "application_name", s.settings.Current.Of("application_name"))
 	}
 }

@@ -40,7 +40,7 @@ func (s *session) catalogWithMissingLibraries() *route.Catalog {
 		return nil
 	}
 	for name := range strings.FieldsSeq(names) {
-		if s.settings.Values[name] == "" {
+		if s.settings.Current.Values[name] == "" {
 			return catalog
 		}
 	}

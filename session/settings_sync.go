@@ -1,10 +1,8 @@
 package session
 
 import (
-	"maps"
-	"strings"
-
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -79,10 +77,10 @@ func (s *session) applySettingsAlone(change *setting.Change) error {
 func (s *session) planSettings() bool {
 	c := s.serverConn
 	reset, discardPlans := s.recordSessionAsConnUser(), s.mustDiscardPlans(c)
-	if c.Settings == s.settings && !reset && !discardPlans {
+	if c.Settings == s.settings.Current && !reset && !discardPlans {
 		return false
 	}
-	want := s.wantedSettings(c)
+	want := s.settings.WantedOn(c, &s.srv.rejectedSettings)
 	var p setting.Change
 	current := c.Set
 	s.cycle.resetsConn = reset
@@ -92,8 +90,8 @@ func (s *session) planSettings() bool {
 	} else {
 		p = setting.Diff(current, want)
 	}
-	if s.settings.NeedsRole && len(p.Commands) > 0 {
-		p.ApplyAsRole(s.settings.ChangedAs, current, want)
+	if s.settings.Current.NeedsRole && len(p.Commands) > 0 {
+		p.ApplyAsRole(s.settings.Current.ChangedAs, current, want)
 		c.RanUserCode = true // the next session may not be able to undo the settings one by one
 	}
 	if discardPlans {
@@ -101,85 +99,12 @@ func (s *session) planSettings() bool {
 		c.Plans = backend.Plans{DiscardedAt: backend.Tick()}
 	}
 	s.cycle.previousSettings = c.Set
-	c.Settings, c.Set = s.settings, want
-	recordCustomSettings(c)
+	c.Settings, c.Set = s.settings.Current, want
+	clientsettings.RecordCustomOnConn(c)
 	if p.Empty() {
 		return false
 	}
 	s.srv.counters.SettingsSyncs.Add(1)
 	s.pendingSettings = &p
 	return true
-}
-
-// prepareToRetrySettings is called when a server rejects the session's settings. If it denies a privilege, the cause may
-// be another session's setting or role, so later attempts reset their connection. Or the session has made a setting with
-// the privileges of a role, so the attempts alternate between that role and the login. Any error ends the use of the role,
-// which may have been dropped.
-func (s *session) prepareToRetrySettings(serverErr *wire.Error) {
-	denied := serverErr.Code == sqlstate.InsufficientPrivilege
-	s.settingsDenied = s.settingsDenied || denied
-	if s.settings.NeedsRole || s.settings.ChangedAs != "" && denied {
-		switched := *s.settings
-		switched.NeedsRole = !switched.NeedsRole
-		s.settings = &switched
-	}
-}
-
-// wantedSettings returns the settings that c needs for this session: those that the client has set
-// or sent at startup, and those whose default on c differs from the session's.
-func (s *session) wantedSettings(c *backend.Conn) map[string]string {
-	want, cloned := s.settings.Values, false
-	add := func(name, value, sessionValue string) {
-		if sessionValue == value || !setting.IsSettable(name) {
-			return
-		}
-		if _, ok := want[name]; ok {
-			return
-		}
-		if !cloned {
-			want, cloned = maps.Clone(want), true
-			if want == nil {
-				want = make(map[string]string)
-			}
-		}
-		want[name] = sessionValue
-	}
-	for name, value := range c.Params {
-		name = strings.ToLower(name)
-		if sessionValue, ok := s.settings.Begun[name]; ok {
-			add(name, value, sessionValue)
-		}
-	}
-	for name, value := range c.Others {
-		if sessionValue, ok := s.settings.Others[name]; ok && !s.srv.nodeRejectsSetting(c.Node, name) {
-			add(name, value, sessionValue)
-		}
-	}
-	return want
-}
-
-// recordRejectedSetting records that a node rejects the session's default value for a setting, for
-// example because the node's host lacks the locale. That node then uses its own default until the
-// proxy restarts.
-func (s *Server) recordRejectedSetting(c *backend.Conn, serverErr *wire.Error) {
-	_, rest, _ := strings.Cut(serverErr.Message, `"`)
-	name, _, _ := strings.Cut(rest, `"`)
-	if _, isDefault := c.Others[name]; !isDefault || serverErr.Code != sqlstate.InvalidParameterValue {
-		return
-	}
-	if _, known := s.rejectedSettings.LoadOrStore(nodeSetting{c.Node, name}, true); !known {
-		s.log.Warn("server rejected the leader's value of a setting; reads there use the server's own default",
-			"node", s.board.View().Nodes[c.Node].Address, "setting", name, "error", serverErr.Message)
-	}
-}
-
-// nodeSetting identifies a setting on one node. It is the key of Server.rejectedSettings.
-type nodeSetting struct {
-	node int
-	name string
-}
-
-func (s *Server) nodeRejectsSetting(node int, name string) bool {
-	_, rejected := s.rejectedSettings.Load(nodeSetting{node, name})
-	return rejected
 }

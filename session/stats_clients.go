@@ -69,8 +69,8 @@ func (ls *loopState) listClients() []Client {
 		if x.loggedIn { // the TLS state is locked during the handshake
 			c.TLS = backend.DescribeTLS(x.client.TLS())
 		}
-		if x.settings != nil {
-			c.Application = x.settings.Of("application_name")
+		if x.settings.Current != nil {
+			c.Application = x.settings.Current.Of("application_name")
 		}
 		if x.requestStart != 0 {
 			ago := ls.loop.Since(x.requestStart)

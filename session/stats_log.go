@@ -40,8 +40,8 @@ func (s *session) logConnect() {
 		return
 	}
 	name := ""
-	if s.settings != nil { // console and replication sessions have no settings
-		name = s.settings.Of("application_name")
+	if s.settings.Current != nil { // console and replication sessions have no settings
+		name = s.settings.Current.Of("application_name")
 	}
 	s.srv.log.Info("client connected", "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", s.connSpec.login.Database,
 		"application_name", name, "tls", s.client.TLS() != nil)

@@ -11,9 +11,9 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sessionstate"
-	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -31,7 +31,7 @@ type Arrivals struct {
 // caller must call [Arrivals.Done] when the old process serves no more clients.
 func (s *Server) Inherit() *Arrivals {
 	s.predecessorActive.Store(true)
-	return &Arrivals{srv: s, decoder: sessionstate.NewDecoder(settingsAtParse), ddlCounts: make(map[string]uint64)}
+	return &Arrivals{srv: s, decoder: sessionstate.NewDecoder(clientsettings.AtParse), ddlCounts: make(map[string]uint64)}
 }
 
 // Done records that the old process no longer serves any client.
@@ -138,16 +138,10 @@ func (s *session) restoreState(p *sessionstate.State) error {
 	}
 	s.initConnSpec(login)
 	s.connSpec.clientUser = p.ClientUser
-	s.connectedAt, s.settings, s.reportedParams = p.ConnectedAt, p.Settings, p.ReportedParams
+	s.connectedAt, s.settings = p.ConnectedAt, clientsettings.Restore(p.Settings, p.ReportedParams)
 	s.applyConfig(s.srv.options())
 	s.internConnSpec()
 	s.policy = s.sessionPolicy
-	s.syntax = sqltext.DefaultSyntax
-	for _, name := range []string{"standard_conforming_strings", "client_encoding"} {
-		if value, known := s.reportedParam(name); known {
-			s.syntax.ApplyParameter(name, value)
-		}
-	}
 	if err := s.srv.registerRestoredSession(s, p.PID, []byte(p.CancelKey)); err != nil {
 		return err
 	}

@@ -90,7 +90,7 @@ func (ls *loopState) handOverIdleSessions() int {
 func (s *session) mayHandOver() bool {
 	return s.srv.successor.Load() != nil && !s.txn.IsOpen() && s.serverConn == nil && s.pins == route.PinNone && !s.noHandOver &&
 		!s.dedicatedTask && !s.checkingTermination && !s.terminated && s.unresolvedOnLostConn == nil && !s.statements.UnnamedTooLong &&
-		s.dirtySettings == "" && (s.requestState == nil || s.front.BytesToSkip == 0 && !s.deferred.hasAny() && len(s.cursors) == 0 && (s.front.In.Len() == 0 || !s.srv.successorRejectsInput.Load()))
+		s.settings.Dirty == "" && (s.requestState == nil || s.front.BytesToSkip == 0 && !s.settings.HasDeferred() && len(s.cursors) == 0 && (s.front.In.Len() == 0 || !s.srv.successorRejectsInput.Load()))
 }
 
 // handOver offers the client to the new process. If the process accepts it, handOver returns
@@ -164,7 +164,7 @@ func newSessionState(s *session, v *topology.View) *sessionstate.State {
 		Params: login.Params, Triggers: login.Triggers, Secret: login.Secret.Carry(),
 		ReadOnlyEndpoint: s.readOnlyEndpoint, Variables: s.startupVariables,
 		Tokens: sessionstate.NewTokens(v, s.tokenState.Export()), DDLCount: s.db.ChangeCount(),
-		Settings: s.settings, ReportedParams: s.reportedParams, Input: s.front.In.Bytes(),
+		Settings: s.settings.Current, ReportedParams: s.settings.Reported, Input: s.front.In.Bytes(),
 	}
 	if s.proxied {
 		state.ProxiedAddr = s.client.RemoteAddr().(*net.TCPAddr).AddrPort()

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -20,8 +21,8 @@ import (
 func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err error) {
 	if s.knowsFirstStatement() {
 		all := []byte(s.batchText())
-		text = route.First(all, s.syntax.StandardStrings)
-		class = route.Classify(text, s.syntax.StandardStrings, nil)
+		text = route.First(all, s.settings.Syntax.StandardStrings)
+		class = route.Classify(text, s.settings.Syntax.StandardStrings, nil)
 		exits := class.Kind == route.Commit || class.Kind == route.Rollback || class.Reason == route.ReasonSavepoint
 		if exits && len(text) < len(all) { // a syntax error anywhere in the string prevents all of it from running
 			exits, err = s.checkSyntax(all)
@@ -37,7 +38,7 @@ func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err
 // message could fail, and whether the proxy can read that statement.
 func (s *session) knowsFirstStatement() bool {
 	steps := s.cycle.Steps
-	if s.syntax.Encoding != route.EncodingASCIISafe || len(steps) == 0 {
+	if s.settings.Syntax.Encoding != route.EncodingASCIISafe || len(steps) == 0 {
 		return false
 	}
 	if steps[0].Type == wire.Query {
@@ -131,7 +132,7 @@ func (s *session) recoverFailedTxn(text string) error {
 	if err == nil {
 		s.txn.ServerReported(status)
 	}
-	s.cycle.paramReported = s.cycle.paramReported || s.deferred.params != nil
+	s.cycle.paramReported = s.cycle.paramReported || s.settings.HasDeferredParams()
 	return err
 }
 
@@ -200,7 +201,7 @@ func (s *session) failTxnAgain() error {
 // hasStateBeyondTxn reports whether the held connection has session state that a rollback keeps, and that the proxy
 // could not recreate on another one.
 func (s *session) hasStateBeyondTxn() bool {
-	return s.pins != route.PinNone || s.txnSettings == settingsCommitted
+	return s.pins != route.PinNone || s.settings.InTxn == clientsettings.Committed
 }
 
 // newAbortedTxnError returns the client's error for the ErrorResponse to an internal query in its transaction.

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/bounded"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -24,7 +25,7 @@ const (
 // isolationCache caches the default isolation level per database and login. It is safe for concurrent use.
 type isolationCache struct {
 	mu     sync.Mutex
-	levels boundedCache[isolationKey, isolationEntry]
+	levels bounded.Cache[isolationKey, isolationEntry]
 }
 
 type isolationKey struct{ database, fingerprint string }
@@ -41,7 +42,7 @@ type isolationEntry struct {
 func (c *isolationCache) lookUp(key isolationKey, generation uint64, now topology.Instant, impatient bool) (level string, current, query bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := c.levels.entries[key]
+	e := c.levels.Get(key)
 	switch unanswered := now.Since(e.askedAt); {
 	case e.level != "" && e.generation == generation && now.Since(e.queriedAt) < isolationTTL:
 		return e.level, true, false
@@ -61,7 +62,7 @@ func (c *isolationCache) store(key isolationKey, e isolationEntry) {
 }
 
 func (c *isolationCache) putLocked(key isolationKey, e isolationEntry) {
-	c.levels.put(key, e, len(key.database)+len(key.fingerprint)+entryOverhead)
+	c.levels.Put(key, e, len(key.database)+len(key.fingerprint)+entryOverhead)
 }
 
 const defaultIsolationSetting = "default_transaction_isolation"
@@ -69,7 +70,7 @@ const defaultIsolationSetting = "default_transaction_isolation"
 // defaultIsolation returns the session's default isolation level, and whether that is current. If the leader does not tell, it
 // is the last one known, or "". The session must hold no connection.
 func (s *session) defaultIsolation(readOnly bool) (level string, current bool) {
-	if level, set := s.settings.Values[defaultIsolationSetting]; set {
+	if level, set := s.settings.Current.Values[defaultIsolationSetting]; set {
 		return level, true
 	}
 	key, poolFull := isolationKey{s.connSpec.login.Database, s.connSpec.fingerprint}, s.mustWaitForLeaderConn()
@@ -130,7 +131,7 @@ func (s *session) isReadCommitted() bool {
 // its BEGIN or the session names one. It returns false if that level needs the leader.
 func (s *session) pinTxnIsolation() bool {
 	record := s.txn.Record()
-	if _, set := s.settings.Values[defaultIsolationSetting]; set || record.Modes().Isolation != "" || s.readOnly || s.policy.Advise || s.policy.Guarantees().Leader {
+	if _, set := s.settings.Current.Values[defaultIsolationSetting]; set || record.Modes().Isolation != "" || s.readOnly || s.policy.Advise || s.policy.Guarantees().Leader {
 		return true
 	}
 	level, _ := s.defaultIsolation(true)

@@ -49,7 +49,7 @@ func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
 func (s *session) endLostTxn(b *batch) error {
 	s.invalidateCatalogAfterDDL()
 	s.txn.End()
-	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
+	s.settings.DeferMessages(s.revertReportedParams())
 	return s.respondToTxnControl(b, "ROLLBACK")
 }
 
@@ -73,7 +73,7 @@ func (s *session) recreateFailedTxn(b *batch) error {
 		}
 	}
 	s.setServerConn(conn, group, true)
-	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
+	s.settings.DeferMessages(s.revertReportedParams())
 	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyConnectionHeld, reason: b.class.Reason}
 	return s.beginAndFailTxn(s.syncSettings(b))
 }

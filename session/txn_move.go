@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -43,14 +44,14 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 		return none, nil
 	}
 	class, record, entry, failed := &b.class, s.txn.Record(), s.batchEntry(&b.class), s.txn.Status() == wire.Failed
-	stays := txn.CanStayOnFollower(class) && !s.wouldExceedSettingsLimit(class) && !s.mayHideSettings(b)
+	stays := txn.CanStayOnFollower(class) && !s.settings.WouldExceedLimit(class) && !s.mayHideSettings(b)
 	switch {
 	case s.readOnly, // the session never uses the leader
 		!failed && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
 		return entry, nil
-	case class.Chain && !failed && s.txnSettings == settingsChanged && s.mayMoveToEndTxn(b):
+	case class.Chain && !failed && s.settings.InTxn == clientsettings.Changed && s.mayMoveToEndTxn(b):
 		// Once it has committed settings on the follower, the next transaction could not move.
-	case stays && (class.Sets == "" || b.size <= maxSettingsBytes): // a longer value may not be storable
+	case stays && (class.Sets == "" || b.size <= clientsettings.MaxBytes): // a longer value may not be storable
 		return entry, nil
 	case failed || !b.complete && class.Pin == route.PinNone && !class.Locks && !class.Unreplicated && !class.Dynamic:
 		return none, nil
@@ -62,7 +63,7 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 	}
 	hadOpenPortal := len(s.portalsClosedFirst()) > 0 // beside that portal, the statement would not wait for the leader's pool
 	movable, err := s.canMoveTxn(b)
-	if movable && (hadOpenPortal || record.HasParameters() || txn.CanStayOnFollower(class) && !stays && !s.wouldExceedSettingsLimit(class)) {
+	if movable && (hadOpenPortal || record.HasParameters() || txn.CanStayOnFollower(class) && !stays && !s.settings.WouldExceedLimit(class)) {
 		writesAfterEnd := class.Ends && s.batchExecutes(b, txn.FailsOnFollower)
 		if movable = writesAfterEnd || s.reserveLeaderConnWithin(maxWaitToMove); !movable && s.waiter.Cancelled {
 			return none, errCancelled
@@ -75,7 +76,7 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 		return none, err
 	case movable:
 		return none, s.moveTxnToLeader(b)
-	case (txn.CanStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.wouldExceedSettingsLimit(class):
+	case (txn.CanStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.settings.WouldExceedLimit(class):
 		return entry, nil
 	}
 	if err := s.refuseOnFollower(class, s.batchText()); err != nil {
@@ -98,7 +99,7 @@ func (s *session) mayHideSettings(b *batch) bool {
 
 // refuseOnFollower returns the error, if any, for a statement in a transaction that cannot leave its follower.
 func (s *session) refuseOnFollower(class *route.Class, text string) error {
-	if class.Pin != route.PinNone || class.Locks || s.wouldExceedSettingsLimit(class) {
+	if class.Pin != route.PinNone || class.Locks || s.settings.WouldExceedLimit(class) {
 		return errStateOnFollower
 	}
 	return s.rejectSequenceOrUnloggedRead(class, text)
@@ -107,7 +108,7 @@ func (s *session) refuseOnFollower(class *route.Class, text string) error {
 // isTxnFullyRecorded reports whether the record would recreate the transaction and the session's
 // settings on the leader, and the session may go there.
 func (s *session) isTxnFullyRecorded() bool {
-	return !s.readOnly && s.txnSettings != settingsCommitted && s.txn.Record().IsComplete()
+	return !s.readOnly && s.settings.InTxn != clientsettings.Committed && s.txn.Record().IsComplete()
 }
 
 // canMoveTxn reports whether the transaction can be recreated on the leader. It may query the follower.

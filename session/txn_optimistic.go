@@ -26,7 +26,7 @@ var errNeedsTransaction = errors.New("the statement must run inside the transact
 
 // mayDeferBegin reports whether the proxy may respond to a BEGIN of this class without a server.
 func (s *session) mayDeferBegin(class *route.Class) bool {
-	return !s.txn.IsOpen() && s.serverConn == nil && s.poolMode == ModeTransaction && !s.readOnly && !s.defaultSerializable &&
+	return !s.txn.IsOpen() && s.serverConn == nil && s.poolMode == ModeTransaction && !s.readOnly && !s.settings.DefaultSerializable &&
 		(class.Kind == route.BeginReadOnly || class.Kind == route.Begin && class.Plain)
 }
 
@@ -106,7 +106,7 @@ func (s *session) applyTxnControl(b *batch) (tag string) {
 // outside the client's transaction.
 func (s *session) mayReadOutsideTxn(b *batch) bool {
 	class := &b.class
-	if strings.Contains(s.searchPath, "pg_temp") { // current_schema() may create the temporary schema
+	if strings.Contains(s.settings.SearchPath, "pg_temp") { // current_schema() may create the temporary schema
 		return false
 	}
 	return s.txn.MayReadOutside(class) && !s.policy.Guarantees().Leader && b.complete && b.numStatements > 0 && isReadKind(class.Kind) &&

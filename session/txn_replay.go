@@ -54,7 +54,7 @@ func (s *session) queueReplayStep(step *txn.Step) {
 		case txn.RunBound:
 			name = exchange.InternalName
 		case txn.EmptyPortal:
-			body = withoutRows(body, s.syntax.StandardStrings)
+			body = withoutRows(body, s.settings.Syntax.StandardStrings)
 		}
 		s.cycle.QueryInPortal(name, body, bind)
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -52,7 +53,7 @@ func (s *session) waitToKeepStartTime(b *batch) time.Duration {
 // entryToKeepStartTime reports whether a batch that would take its transaction to the leader stays on the follower for the sake of
 // now(), and returns what to record for it. It stays if it only reads and changes local settings, and the transaction can still move later.
 func (s *session) entryToKeepStartTime(b *batch) (entry txn.Entry, stays bool) {
-	if !s.txn.Record().UsedStartTime() || !b.complete || b.size > maxSettingsBytes || s.wouldExceedSettingsLimit(&b.class) {
+	if !s.txn.Record().UsedStartTime() || !b.complete || b.size > clientsettings.MaxBytes || s.settings.WouldExceedLimit(&b.class) {
 		return entry, false
 	}
 	inOneString := b.class.Multi && s.cycle.HasQuery()
@@ -82,10 +83,10 @@ func (s *session) findStartTime(class *route.Class, inText, inBind func([]byte) 
 	var scan textScan
 	for i := range s.cycle.Steps {
 		switch st := &s.cycle.Steps[i]; {
-		case st.Type == wire.Query && inText(s.syntax.Masked(s.stepBody(st))):
+		case st.Type == wire.Query && inText(s.settings.Syntax.Masked(s.stepBody(st))):
 			return true
 		case st.Type == wire.Bind && st.Stmt != nil:
-			if text, ok := scan.next(st.Stmt); !ok || inText(s.syntax.Masked(text)) || inBind(s.stepBody(st)) {
+			if text, ok := scan.next(st.Stmt); !ok || inText(s.settings.Syntax.Masked(text)) || inBind(s.stepBody(st)) {
 				return true
 			}
 		}

@@ -26,17 +26,11 @@ import (
 // showableVariables lists the proxy variables that SHOW accepts.
 var showableVariables = append([]string{"token", "node", "pinned", "route"}, variable.Names...)
 
-// hasSetVariable reports whether an earlier request may have given the proxy variable a value on the server.
-func (s *clientSettings) hasSetVariable(name string) bool {
-	_, carried := s.settings.Values[variable.Prefix+name]
-	return carried || route.HasSetting(s.dirtySettings, variable.Prefix+name)
-}
-
 // defineShownVariablesSQL returns the commands that keep the server from rejecting the batch's SHOW
 // statements. RESET defines a custom setting. It returns nil in a failed transaction, where that would fail.
 func (s *session) defineShownVariablesSQL(b *batch) (queries []string) {
 	for _, name := range b.shownVariables {
-		if s.txn.ServerStatus() != wire.Failed && slices.Contains(showableVariables, name) && !s.hasSetVariable(name) {
+		if s.txn.ServerStatus() != wire.Failed && slices.Contains(showableVariables, name) && !s.settings.HasVariable(name) {
 			queries = append(queries, "RESET "+variable.Prefix+name)
 		}
 	}
@@ -311,9 +305,9 @@ func (s *session) routeDetails() string {
 	}
 	line("statement", "%v", r.reason)
 	if c := r.cause; c != nil && c.Text != r.reason.String() {
-		line("cause", "%s", s.sanitizeForClient(c.Text))
+		line("cause", "%s", s.settings.Sanitize(c.Text))
 		if c.Remedy != "" {
-			line("remedy", "%s", s.sanitizeForClient(c.Remedy))
+			line("remedy", "%s", s.settings.Sanitize(c.Remedy))
 		}
 	}
 	line("level", "%s", r.describeConsistencyLevel())

@@ -17,10 +17,10 @@ import (
 // reports whether it found the option. The length stays the same, so error positions match the
 // client's text.
 func (s *session) rewriteExplainOption(text []byte) bool {
-	if s.syntax.Encoding != route.EncodingASCIISafe {
+	if s.settings.Syntax.Encoding != route.EncodingASCIISafe {
 		return false
 	}
-	from, to, ok := route.Explained(text, s.syntax.StandardStrings)
+	from, to, ok := route.Explained(text, s.settings.Syntax.StandardStrings)
 	if ok {
 		option := text[from:to]
 		for i := copy(option, "(COSTS 0"); i < len(option)-1; i++ {

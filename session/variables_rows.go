@@ -60,7 +60,7 @@ func portalKey(name []byte) []byte { return name[:min(len(name), 63)] }
 // serverShowsVariable reports whether the server's row has a value that the session has set. The token
 // is never taken from there, because it advances with each write.
 func (s *session) serverShowsVariable(name string, row []byte) bool {
-	return name != "token" && len(exchange.FirstColumn(row)) > 0 && (s.hasSetVariable(name) || route.HasSetting(s.cycle.class.Sets, variable.Prefix+name))
+	return name != "token" && len(exchange.FirstColumn(row)) > 0 && (s.settings.HasVariable(name) || route.HasSetting(s.cycle.class.Sets, variable.Prefix+name))
 }
 
 // writeVariableRow adds the row of a SHOW to the output.

@@ -59,7 +59,7 @@ func (s *session) recordCommitRisks() {
 	}
 	// A cancel request for the previous batch may still be on its way.
 	s.cycle.verifyCommits = conn.Cancels > 0 || conn.Hunted ||
-		strings.EqualFold(s.settings.Of(minMessagesSetting), "error") || conn.Others[minMessagesSetting] == "error"
+		strings.EqualFold(s.settings.Current.Of(minMessagesSetting), "error") || conn.Others[minMessagesSetting] == "error"
 }
 
 // scanForSuppressedWarnings records whether the unsent messages of the batch may change

@@ -1,4 +1,4 @@
-package session
+package clientsettings
 
 import (
 	"maps"
@@ -26,19 +26,19 @@ import (
 // those that other sessions may have defined on one connection.
 const maxCustomNames = 1000
 
-// customSettingReads is the set of custom settings that statements in a database have read. It is
+// CustomReads is the set of custom settings that statements in a database have read. It is
 // safe for concurrent use. When it is full it is cleared, which is safe because each statement
 // records its names again before it acquires a connection.
-type customSettingReads struct {
+type CustomReads struct {
 	mu sync.RWMutex
 	// readWhileUnset maps a setting's name to whether any session has read the setting without
 	// defining it.
 	readWhileUnset map[string]bool
 }
 
-// record notes that a session has read the named custom setting. The argument unset is true if that
+// Record notes that a session has read the named custom setting. The argument unset is true if that
 // session has not defined the setting.
-func (r *customSettingReads) record(name string, unset bool) {
+func (r *CustomReads) Record(name string, unset bool) {
 	r.mu.RLock()
 	before, known := r.readWhileUnset[name]
 	r.mu.RUnlock()
@@ -53,38 +53,37 @@ func (r *customSettingReads) record(name string, unset bool) {
 	r.readWhileUnset[strings.Clone(name)] = r.readWhileUnset[name] || unset
 }
 
-// customSettingNames returns the custom settings that are known to be used in the database. The
+// Names returns the custom settings that are known to be used in the database. The
 // server cannot list custom settings, so these are queried by name after dynamic SQL.
-func (d *database) customSettingNames() []string {
-	d.customReads.mu.RLock()
-	names := slices.Collect(maps.Keys(d.customReads.readWhileUnset))
-	d.customReads.mu.RUnlock()
-	if catalog := d.LastLoad().Catalog; catalog != nil {
+func (r *CustomReads) Names(catalog *route.Catalog) []string {
+	r.mu.RLock()
+	names := slices.Collect(maps.Keys(r.readWhileUnset))
+	r.mu.RUnlock()
+	if catalog != nil {
 		names = append(names, catalog.CustomSettings()...)
 	}
 	return slices.DeleteFunc(names, func(name string) bool { return strings.HasPrefix(name, variable.Prefix) })
 }
 
-// recordCustomSettingReads records the custom settings that a statement reads.
-func (s *session) recordCustomSettingReads(names string) {
+// RecordCustomReads records the custom settings that a statement reads.
+func (s *State) RecordCustomReads(reads *CustomReads, names string) {
 	for name := range strings.FieldsSeq(names) {
-		s.db.customReads.record(name, !s.hasCustomSetting(name))
+		reads.Record(name, !s.hasCustom(name))
 	}
 }
 
-// hasCustomSetting reports whether the session has defined a custom setting, or may have done so
+// hasCustom reports whether the session has defined a custom setting, or may have done so
 // since its settings were last queried.
-func (s *clientSettings) hasCustomSetting(name string) bool {
-	if _, ok := s.settings.Values[name]; ok {
+func (s *State) hasCustom(name string) bool {
+	if _, ok := s.Current.Values[name]; ok {
 		return true
 	}
-	return route.HasSetting(s.dirtySettings, name)
+	return route.HasSetting(s.Dirty, name)
 }
 
-// connHasOtherSessionsCustomSetting reports whether c has a custom setting that the session has not defined
+// MustNotSee reports whether c has a custom setting that the session has not defined
 // and must not see.
-func (s *session) connHasOtherSessionsCustomSetting(c *backend.Conn) bool {
-	reads := &s.db.customReads
+func (s *State) MustNotSee(c *backend.Conn, reads *CustomReads) bool {
 	reads.mu.RLock()
 	defer reads.mu.RUnlock()
 	// a login trigger may have set any custom setting, and the server cannot list those
@@ -93,32 +92,32 @@ func (s *session) connHasOtherSessionsCustomSetting(c *backend.Conn) bool {
 		return false
 	}
 	for name := range c.Made {
-		if (closesAny || reads.readWhileUnset[name]) && !s.hasCustomSetting(name) {
+		if (closesAny || reads.readWhileUnset[name]) && !s.hasCustom(name) {
 			return true
 		}
 	}
 	return false
 }
 
-// recordCustomSettings marks every custom setting that currently has a value on the connection as
+// RecordCustomOnConn marks every custom setting that currently has a value on the connection as
 // defined there. The definition outlasts a later RESET.
-func recordCustomSettings(c *backend.Conn) {
+func RecordCustomOnConn(c *backend.Conn) {
 	for name := range c.Set {
-		recordCustomSetting(c, name)
+		RecordDefined(c, name)
 	}
 }
 
-// recordUnqueriedCustomSettings marks the custom settings that the session may have defined since its settings were last
+// RecordUnqueried marks the custom settings that the session may have defined since its settings were last
 // queried. A transaction that moves leaves its connection before that query.
-func (s *clientSettings) recordUnqueriedCustomSettings(c *backend.Conn) {
-	for name := range strings.FieldsSeq(s.dirtySettings) {
-		recordCustomSetting(c, name)
+func (s *State) RecordUnqueried(c *backend.Conn) {
+	for name := range strings.FieldsSeq(s.Dirty) {
+		RecordDefined(c, name)
 	}
 }
 
-// recordCustomSetting records in c.Made that the named setting is now defined on the connection, if
+// RecordDefined records in c.Made that the named setting is now defined on the connection, if
 // it is a custom setting. Setting a custom setting is what defines it.
-func recordCustomSetting(c *backend.Conn, name string) {
+func RecordDefined(c *backend.Conn, name string) {
 	if !strings.Contains(name, ".") || c.Made[name] {
 		return
 	}
@@ -128,13 +127,13 @@ func recordCustomSetting(c *backend.Conn, name string) {
 	c.Made[strings.Clone(name)] = true // the name may be a part of a long list
 }
 
-// recordLocalCustomSettings schedules a query for the custom settings that the session has defined
+// RecordLocalCustom schedules a query for the custom settings that the session has defined
 // for the first time with SET LOCAL. Their values are queried once, after the transaction; they are
 // empty strings unless a library defines the setting.
-func (s *clientSettings) recordLocalCustomSettings(names string) {
+func (s *State) RecordLocalCustom(names string) {
 	for name := range strings.FieldsSeq(names) {
-		if !s.hasCustomSetting(name) {
-			s.dirtySettings = route.Union(s.dirtySettings, name)
+		if !s.hasCustom(name) {
+			s.Dirty = route.Union(s.Dirty, name)
 		}
 	}
 }

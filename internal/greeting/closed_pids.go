@@ -1,4 +1,4 @@
-package session
+package greeting
 
 import (
 	"slices"
@@ -15,31 +15,32 @@ const (
 	closedHomeAge  = 5 * time.Second // how long new logins avoid the server process ID of a client that has disconnected
 )
 
-// disconnectedClientPIDs holds the process IDs of the most recently disconnected clients of one role and
+// ClosedPIDs holds the process IDs of the most recently disconnected clients of one role and
 // database. It is safe for concurrent use. Adding to a nil pointer does nothing.
-type disconnectedClientPIDs struct {
+type ClosedPIDs struct {
 	mu    sync.Mutex
-	homes []disconnectedClientPID // newest first; guarded by mu
+	homes []closedPID // newest first; guarded by mu
 }
 
-type disconnectedClientPID struct {
+type closedPID struct {
 	pid uint32
 	at  time.Time
 }
 
-func (c *disconnectedClientPIDs) add(pid uint32, now time.Time) {
+// Add records that a client has disconnected.
+func (c *ClosedPIDs) Add(pid uint32, now time.Time) {
 	if c == nil {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	others := slices.DeleteFunc(c.homes, func(h disconnectedClientPID) bool { return h.pid == pid })
-	c.homes = slices.Insert(others[:min(len(others), maxClosedHomes-1)], 0, disconnectedClientPID{pid, now})
+	others := slices.DeleteFunc(c.homes, func(h closedPID) bool { return h.pid == pid })
+	c.homes = slices.Insert(others[:min(len(others), maxClosedHomes-1)], 0, closedPID{pid, now})
 }
 
-// recentPIDs returns the process IDs of recently disconnected clients, newest first. New clients
+// Recent returns the process IDs of recently disconnected clients, newest first. New clients
 // should not be given these IDs.
-func (c *disconnectedClientPIDs) recentPIDs(now time.Time) (pids []uint32) {
+func (c *ClosedPIDs) Recent(now time.Time) (pids []uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, h := range c.homes {
