@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -108,23 +109,25 @@ func (s *session) messageMayWrite(typ byte, body []byte) bool {
 	switch typ {
 	case wire.Query, wire.Parse, wire.Bind:
 		class, ok := s.classifyUnreadMessage(typ, body)
-		return ok && !isReadKind(class.Kind)
+		return ok && !sqltext.IsRead(class.Kind)
 	case wire.Execute:
 		return s.txn.UnexecutedClass() != nil
 	case wire.Describe, wire.Close, wire.Flush, wire.Sync: // a Sync commits what the current batch has written
-		return s.cycle.AwaitingSync && !isReadKind(s.cycle.class.Kind)
+		return s.cycle.AwaitingSync && !sqltext.IsRead(s.cycle.class.Kind)
 	}
 	return true
 }
 
 // batchMayCommit reports whether the running batch may commit even if no client reads its response.
-func (s *session) batchMayCommit() bool { return s.onLeader && s.txn.MayHaveCommitted(&s.cycle.class) }
+func (s *session) batchMayCommit() bool {
+	return s.held.OnLeader && s.txn.MayHaveCommitted(&s.cycle.class)
+}
 
 // cancelAbandonedQuery cancels the running statement of a client that has disconnected, unless the
 // statement may commit.
 func (s *session) cancelAbandonedQuery(err error) {
-	if errors.Is(err, errSessionEnded) && s.serverConn != nil && s.cycle.SentToServer && s.cycle.HasPending() && !s.batchMayCommit() {
-		s.cancelInBackground(s.serverConn)
+	if errors.Is(err, errSessionEnded) && s.held.Conn != nil && s.cycle.SentToServer && s.cycle.HasPending() && !s.batchMayCommit() {
+		s.cancelInBackground(s.held.Conn)
 	}
 }
 

@@ -74,7 +74,7 @@ func (s *session) cancelQuery(retries int, done func()) {
 	}
 	s.waiter.Cancelled = true
 	s.waiter.Wake()
-	c := s.serverConn
+	c := s.held.Conn
 	if c == nil {
 		done()
 		return

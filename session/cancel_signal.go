@@ -76,9 +76,9 @@ func (s *session) queryIdleBackendsOfSessions(timeout time.Duration, sql func(*s
 				if home == nil {
 					continue
 				}
-				if text, ok := sql(x); ok && x.homeGroup.Enter(home) {
+				if text, ok := sql(x); ok && x.home.group.Enter(home) {
 					remaining.Add(1)
-					ls.loop.Start(&idleBackendQuery{owner: x, conn: home, group: x.homeGroup, sql: text, onStarted: done})
+					ls.loop.Start(&idleBackendQuery{owner: x, conn: home, group: x.home.group, sql: text, onStarted: done})
 				}
 			}
 		})

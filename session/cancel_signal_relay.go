@@ -49,10 +49,10 @@ func (s *Server) SetPeerClients(peers PeerClients) { s.peerClients = peers }
 func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
 	s.withSessionOfPID(pid, func(x *session) {
 		owner.Role, found = x.connSpec.login.User, true
-		if x.home != nil {
+		if x.home.conn != nil {
 			home := x.homeConnOnLeader()
 			owner.HasProcess = home != nil && home.PID() == pid
-			owner.RunsElsewhere = x.isBusy() && x.serverConn != home
+			owner.RunsElsewhere = x.isBusy() && x.held.Conn != home
 		}
 	})
 	return owner, found
@@ -196,7 +196,7 @@ func newSignalDeniedError(terminate, needsSuperuser bool) *wire.Error {
 // parseCancelOrTerminateCall returns the parsed call if the batch executes a single call of pg_cancel_backend
 // or pg_terminate_backend and nothing else.
 func (s *session) parseCancelOrTerminateCall(b *batch) (call route.SignalCall, ok bool) {
-	if !b.complete || !s.onLeader || s.txn.ServerStatus() == wire.Failed || s.settings.Syntax != sqltext.DefaultSyntax {
+	if !b.complete || !s.held.OnLeader || s.txn.ServerStatus() == wire.Failed || s.settings.Syntax != sqltext.DefaultSyntax {
 		return call, false
 	}
 	var steps []*step

@@ -76,14 +76,14 @@ func (s *session) awaitCatalog() {
 		s.waiter.Cancelled = false
 	}
 	d, timeout := s.db, cmp.Or(time.Duration(s.srv.catalogWait.Load()), firstCatalogTimeout)
-	if d.LastLoad().Load == 0 && s.serverConn == nil && s.shouldAwaitFirstCatalog() {
+	if d.LastLoad().Load == 0 && s.held.Conn == nil && s.shouldAwaitFirstCatalog() {
 		s.awaitCatalogLoad(wait.At(d.firstLoginAt.Add(timeout)), func() bool { return d.LastLoad().Load != 0 })
 	}
-	if until := wait.At(d.ResumedAt().Add(timeout)); s.serverConn == nil && !wait.HasPassed(until) && s.shouldAwaitFirstCatalog() {
+	if until := wait.At(d.ResumedAt().Add(timeout)); s.held.Conn == nil && !wait.HasPassed(until) && s.shouldAwaitFirstCatalog() {
 		s.awaitCatalogLoad(until, func() bool { return d.Catalog() != nil })
 	}
 	// Without a catalog a read counts as a write, and would wait until the write pause ends.
-	if s.srv.WritesPaused() && s.serverConn == nil {
+	if s.srv.WritesPaused() && s.held.Conn == nil {
 		s.awaitCatalogLoad(wait.After(pausedCatalogTimeout), func() bool { return d.Catalog() != nil })
 	}
 	s.waiter.ForView(wait.LeaderSample, func(v *topology.View) bool {

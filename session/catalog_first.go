@@ -15,7 +15,7 @@ func (s *session) shouldAwaitFirstCatalog() bool {
 	if s.db.batchesBeforeCatalog.Add(1) > maxBatchesBeforeCatalog {
 		return true
 	}
-	return s.policy.Level != placement.LevelLeader && !s.policy.Advise && slices.ContainsFunc(s.srv.board.View().Nodes, func(n topology.Node) bool {
+	return s.policy.Current.Level != placement.LevelLeader && !s.policy.Current.Advise && slices.ContainsFunc(s.srv.board.View().Nodes, func(n topology.Node) bool {
 		return n.Role == topology.RoleFollower && n.State == topology.Usable
 	})
 }

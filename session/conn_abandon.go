@@ -10,7 +10,7 @@ import "time"
 // interruptConn ends the held connection from outside the session's task, which then finds the
 // connection lost with the given cause. It runs on the session's event loop.
 func (s *session) interruptConn(cause error) {
-	c := s.serverConn
+	c := s.held.Conn
 	s.closeCause = cause
 	c.Hunted = c.Hunted || !s.batchMayCommit()
 	c.Interrupt()
@@ -21,7 +21,7 @@ func (s *session) interruptConn(cause error) {
 // the session has given it up. 0 means no limit.
 func (s *session) abandonedCancelDelay() time.Duration {
 	const soon = time.Millisecond
-	if s.serverConn.Hunted || !s.onLeader {
+	if s.held.Conn.Hunted || !s.held.OnLeader {
 		return soon
 	}
 	limit := s.srv.options().timeoutsFor(s.connSpec.clientName()).Query

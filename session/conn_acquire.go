@@ -12,37 +12,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
-
-// heldConn is the server connection that a session holds across requests, and the reasons for
-// holding it.
-type heldConn struct {
-	serverConn      *backend.Conn
-	group           *pool.Group // the pool group of serverConn
-	epoch           uint64      // the leader epoch in which serverConn was acquired, if it is a leader connection
-	queuedForLeader int32       // index of the leader node while the session waits for a connection to it; otherwise noNode
-	sequenceClaim   uint32      // see claimSequenceState
-	onLeader        bool        // serverConn was acquired as a leader connection
-	pins            route.Pin   // reasons to hold serverConn beyond the transaction
-	recheckPins     bool        // pins may be out of date and must be checked on the server
-	sentinelPending bool        // a function may have run DEALLOCATE ALL, and the proxy has yet to check whether it did
-	briefUse        bool        // the next connection that the session acquires will be released after one response
-	// how the current batch depends on the default values of settings (see
-	// settings_startup_defaults.go)
-	defaultsUse setting.DefaultsUse
-	// statements that ran on serverConn and need a newer catalog to be classified, or nil
-	unresolved *unclassifiedStatements
-	// statements that need a newer catalog to be classified and whose connection was lost
-	unresolvedOnLostConn *unclassifiedStatements
-	ddlCatalogLoad       uint64 // sequence number of the first catalog load that will reflect the session's DDL
-
-	home              *backend.Home // the leader connection whose process ID the client received at login, or nil
-	homeGroup         *pool.Group
-	shouldStopWaiting func() bool // reports whether to stop waiting for a pooled connection
-}
 
 // leaderRetryDelay is the delay between attempts to connect to an unreachable leader.
 const leaderRetryDelay = 50 * time.Millisecond
@@ -96,7 +68,7 @@ func (s *session) awaitLeaderUntil(deadline topology.Instant) (int, error) {
 	hasLeader := func(v *topology.View) bool { return v.Leader != topology.NoLeader }
 	for s.waiter.ForView(wait.LeaderSample, hasLeader, deadline) {
 		leader := s.srv.board.View().Leader
-		if _, ok := s.srv.leaderEpochIfWritable(leader); ok {
+		if s.srv.mayWriteTo(leader) {
 			return leader, nil
 		}
 		if wait.HasPassed(deadline) {
@@ -137,7 +109,7 @@ const leaseRetryDelay = 10 * time.Millisecond
 func (s *session) recordLeaderEpoch(node int) bool {
 	epoch, ok := s.srv.leaderEpochIfWritable(node)
 	if ok {
-		s.epoch = epoch
+		s.held.Epoch = epoch
 	}
 	return ok
 }
@@ -161,7 +133,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	s.applyReadAcquireOptions(&request)
 	outdated := s.mayLackRoleChange(node)
 	c, err := g.Acquire(s.waiter.Task, &request)
-	for err == nil && s.mustReplaceConn(c) {
+	for err == nil && s.reuse.MustReplace(c) {
 		g.Destroy(c)
 		if request.QueuedAt.IsZero() { // keep the place in the queue and the timeout, or others would take every new connection
 			request.QueuedAt = time.Now().Add(-s.loop.Since(start))
@@ -207,7 +179,7 @@ func (s *session) mustWaitForLeaderConn() bool {
 		return true
 	}
 	request := s.poolRequest()
-	return (s.home == nil || s.home.Homeless()) && !s.poolGroup(leader).HasRoom(&request)
+	return (s.home.conn == nil || s.home.conn.Homeless()) && !s.poolGroup(leader).HasRoom(&request)
 }
 
 // withAnyConn calls the function use with a connection to any usable node, opened with the

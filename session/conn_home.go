@@ -60,9 +60,9 @@ func (s *session) assignBackendToClient() error {
 // releaseAssignedBackend gives up the session's home connection (the connection whose process ID the
 // client received at login), so that other sessions can use it.
 func (s *session) releaseAssignedBackend() {
-	if s.home != nil && !s.home.Gone.Load() {
+	if s.home.conn != nil && !s.home.conn.Gone.Load() {
 		s.connSpec.closedHomes.Add(s.pid, time.Now())
-		s.home.Gone.Store(true)
+		s.home.conn.Gone.Store(true)
 	}
 }
 
@@ -70,19 +70,19 @@ func (s *session) releaseAssignedBackend() {
 // The session must have acquired c.
 func (s *session) setAssignedBackend(c *backend.Conn, g *pool.Group) {
 	home := homeBackendOf(c)
-	s.home = &backend.Home{Lost: func(_ uint32, terminated bool) { s.handleAssignedBackendLost(home, terminated) }}
-	s.homeGroup = g
-	c.Settle(s.home)
+	s.home.conn = &backend.Home{Lost: func(_ uint32, terminated bool) { s.handleAssignedBackendLost(home, terminated) }}
+	s.home.group = g
+	c.Settle(s.home.conn)
 }
 
 // homeConnOnLeader returns the session's home connection. It returns nil if there is none, or if it
 // leads to a former leader: signals sent on the leader cannot reach that process, and it may never
 // respond.
 func (s *session) homeConnOnLeader() *backend.Conn {
-	if s.home == nil {
+	if s.home.conn == nil {
 		return nil
 	}
-	if c := s.home.Conn(); c != nil && !isFormerLeader(s.srv.board.View(), c.Node) {
+	if c := s.home.conn.Conn(); c != nil && !isFormerLeader(s.srv.board.View(), c.Node) {
 		return c
 	}
 	return nil
@@ -94,7 +94,7 @@ var errTerminated = &wire.Error{Severity: "FATAL", Code: sqlstate.AdminShutdown,
 // terminate ends the session with errTerminated and aborts its current request. It runs on the
 // session's loop.
 func (s *session) terminate() {
-	switch c := s.serverConn; {
+	switch c := s.held.Conn; {
 	case s.ended:
 	case !s.isBusy():
 		s.close(errTerminated)
@@ -106,4 +106,10 @@ func (s *session) terminate() {
 		s.cancelInBackground(c)
 		s.interruptConn(errTerminated)
 	}
+}
+
+// homeConn is the leader connection whose process ID the client received at login (conn_home.go).
+type homeConn struct {
+	conn  *backend.Home // nil if there is none
+	group *pool.Group
 }

@@ -60,7 +60,7 @@ func (s *session) startBackendTerminationCheck(home homeBackend) {
 	if home.pid != s.pid || s.srv.closing.Load() {
 		return
 	}
-	address, login := s.homeGroup.Address(), s.connSpec.login
+	address, login := s.home.group.Address(), s.connSpec.login
 	s.checkingTermination = true
 	s.srv.background.Go(func() { // ends within terminationTimeout; Server.Close waits for it
 		ctx, cancel := context.WithTimeout(s.srv.ctx, terminationTimeout)

@@ -17,7 +17,7 @@ import (
 // handleSettingsSyncError discards a connection on which the session's settings could not be
 // applied, and returns the server's error. The client's batch has not run.
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
-	s.front.Out.Reset(s.serverConn)
+	s.front.Out.Reset(s.held.Conn)
 	s.releaseServerWriteBuffer()
 	s.cycle.ExpectSyncAfterProxyError(0)
 	s.abandonPendingMessages()
@@ -30,9 +30,9 @@ func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 // is then taken from a later health check of the leader.
 func (s *session) handleConnLossInFollowUpQuery() {
 	if s.cycle.mayCommit {
-		s.recordWrite(s.serverConn.Node)
+		s.token.RecordWrite(s.held.Conn.Node)
 	} else {
-		s.recordRead(s.serverConn.Node)
+		s.recordRead()
 	}
 	s.cycle.ConsumeBatch(&s.front.In)
 	s.releaseServerWriteBuffer()
@@ -60,7 +60,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	c := &s.cycle
 	clientErr := newConnLossClientError(l.cause, c.fatalErr)
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
-	outcomeUnknown := s.onLeader && c.SentToServer && !c.failed && !c.IsCopying() && s.txn.MayHaveCommitted(&c.class)
+	outcomeUnknown := s.held.OnLeader && c.SentToServer && !c.failed && !c.IsCopying() && s.txn.MayHaveCommitted(&c.class)
 	timedOut := errors.Is(l.cause, errQueryTimeout) || errors.Is(l.cause, errTransactionTimeout)
 	if l.endsSession && c.fatalErr != nil && c.class.Kind != route.Commit && !c.class.Multi {
 		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
@@ -79,8 +79,8 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 			clientErr.Detail = ""
 		}
 	}
-	if c.SentToServer && (s.tracksReads || s.onLeader) {
-		s.recordRead(s.serverConn.Node) // record the node as read from, because the batch may have read or changed data there
+	if c.SentToServer && (s.token.TracksReads || s.held.OnLeader) {
+		s.recordRead() // record the node as read from, because the batch may have read or changed data there
 	}
 	if s.recordReportedCommit(); outcomeUnknown {
 		s.recordDDL(&c.class)
@@ -88,12 +88,12 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	}
 	midMessage := c.ServerBytesLeft > 0
 	if !timedOut { // a timeout has already been logged
-		s.srv.logLimiter.Warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
+		s.srv.logLimiter.Warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.held.Conn.Node].Address,
 			"cause", l.cause, "told", clientErr.Code)
 	}
 	answered := c.Answered()
 	if c.responseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
-		s.front.Out.Reset(s.serverConn)
+		s.front.Out.Reset(s.held.Conn)
 		c.MarkResponsesDiscarded()
 		answered = 0
 	}

@@ -72,7 +72,7 @@ func (s *session) inTxnInStatementMode() bool {
 // disconnected between requests, and releases it (compare PgBouncer's server_reset_query). A
 // connection with state that DISCARD ALL does not remove is discarded.
 func (s *session) resetAndReleaseConn() {
-	if s.serverConn == nil || s.poolMode != ModeSession || s.txn.IsOnServer() {
+	if s.held.Conn == nil || s.poolMode != ModeSession || s.txn.IsOnServer() {
 		return
 	}
 	s.releaseAssignedBackend() // if the connection stayed reserved for this client, no waiting session could get it
@@ -85,9 +85,9 @@ func (s *session) resetAndReleaseConn() {
 	if err != nil || state != wire.Idle || s.cycle.failed {
 		return
 	}
-	s.serverConn.Settings, s.serverConn.Set = nil, nil
+	s.held.Conn.Settings, s.held.Conn.Set = nil, nil
 	s.poolMode, s.cycle.hasExecute = ModeTransaction, true
-	if s.keepOrReleaseConn(&route.Class{Reset: route.ResetDiscardAll}) != nil && s.serverConn != nil {
+	if s.keepOrReleaseConn(&route.Class{Reset: route.ResetDiscardAll}) != nil && s.held.Conn != nil {
 		s.discardConn()
 	}
 }

@@ -91,6 +91,6 @@ func (s *session) poolRequest() pool.Request {
 	a := s.connSpec
 	return pool.Request{
 		Login: a.login, Fingerprint: a.fingerprint, Since: a.minDialTime,
-		Interrupted: s.shouldStopWaiting, Settings: s.settings.Current, Home: s.home, HomeIn: s.homeGroup, Brief: s.briefUse,
+		Interrupted: s.shouldStopWaiting, Settings: s.settings.Current, Home: s.home.conn, HomeIn: s.home.group, Brief: s.briefUse,
 	}
 }

@@ -38,7 +38,7 @@ const serverUpCheckTimeout = 5 * time.Second
 // sessions (pmdie in postmaster.c). A restarted server has a start time later than the
 // connection's.
 func (s *session) serverStillUp() bool {
-	c := s.serverConn
+	c := s.held.Conn
 	address := s.srv.board.View().Nodes[c.Node].Address
 	login := s.connSpec.login
 	login.Verify = s.srv.watcher.Verifier(c.Node)

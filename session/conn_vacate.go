@@ -35,7 +35,7 @@ func (s *session) vacateDatabases(b *batch) error {
 		} else if refused {
 			continue
 		}
-		s.srv.pool.Vacate(s.serverConn.Node, class.Empties)
+		s.srv.pool.Vacate(s.held.Conn.Node, class.Empties)
 		if !class.Copies {
 			s.cycle.removedDatabases = append(s.cycle.removedDatabases, class.Empties)
 		}

@@ -82,7 +82,7 @@ func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 // batchMayAccessCursors reports whether the batch may use a cursor, or may change how a cursor's rows are
 // sent.
 func (s *session) batchMayAccessCursors(b *batch) bool {
-	if !b.complete || b.numStatements > 0 && (!isReadKind(b.class.Kind) || b.class.RunsUserCode()) {
+	if !b.complete || b.numStatements > 0 && (!sqltext.IsRead(b.class.Kind) || b.class.RunsUserCode()) {
 		return true
 	}
 	for i := range s.cycle.Steps {
@@ -193,7 +193,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 		name: r.Name, declaration: string(r.text[r.Start:r.Query]),
 		description: result.description, rows: result.rows, size: result.size, route: s.lastRoute,
 	})
-	s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.notices...) })
+	s.front.Out.AppendMessage(s.held.Conn, func(p []byte) []byte { return append(p, result.notices...) })
 	return true, s.respondToCursorRequest(r, nil, nil, "DECLARE CURSOR")
 }
 
@@ -202,8 +202,8 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 // text and back.
 func (s *session) mayBufferCursor(b *batch) bool {
 	style, _ := s.settings.LastReported("datestyle")
-	return !s.txn.IsOpen() && s.serverConn == nil && s.poolMode == ModeTransaction && !s.readOnly &&
-		s.sessionPolicy.Level != placement.LevelLeader && !s.sessionPolicy.Advise && !s.noCursorBuffering && b.shownVariables == nil &&
+	return !s.txn.IsOpen() && s.held.Conn == nil && s.poolMode == ModeTransaction && !s.readOnly &&
+		s.policy.Session.Level != placement.LevelLeader && !s.policy.Session.Advise && !s.noCursorBuffering && b.shownVariables == nil &&
 		len(s.cursors) < maxCursors && strings.HasPrefix(style, "ISO")
 }
 
@@ -242,7 +242,7 @@ func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, r
 
 func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
 	s.cycle.ConsumeBatch(&s.front.In)
-	s.front.Out.AppendMessage(s.serverConn, appendResponse)
+	s.front.Out.AppendMessage(s.held.Conn, appendResponse)
 	return s.sendReadyForQuery()
 }
 

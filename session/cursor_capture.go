@@ -35,7 +35,7 @@ func (s *session) runAndCaptureResponse(request []byte, limit int) (*capturedRes
 		s.cycle.releaseBuffers(s.loopState)
 		s.cycle.replace(savedCycle)
 		s.front.In, s.statements.Unnamed, s.capture = in, unnamed, nil
-		s.front.Out.AppendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
+		s.front.Out.AppendMessage(s.held.Conn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
 	}()
 	s.front.In.Attach(request)
 	s.front.In.Filled(len(request))

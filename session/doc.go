@@ -81,12 +81,12 @@
 //
 //  1. dispatchBatch calls serveWrite for a batch that no follower may run. Later batches of the same transaction go
 //     through serveOnHeldConn.
-//  2. acquireLeaderConnForBatch waits until the leader shows what the session has read on followers (ensureCommitsVisibleOnLeader).
+//  2. acquireLeaderConnForBatch waits until the leader shows what the session has read on followers (AwaitLeader).
 //     It then acquires a connection under the write lease (acquireLeaderConn) and calls syncSettings.
 //  3. runBatch sends the batch. If the batch is known to commit and the token is delivered inline,
 //     queueFollowUpQueries appends a call for the leader's insert LSN.
 //  4. finishBatch calls updateToken, which makes that LSN the session's token. If the LSN is not fetched,
-//     recordWrite records the time of the commit, and updateTokenWithPendingLSNs later uses the next sample of the leader.
+//     RecordWrite records the time of the commit, and Resolve later uses the next sample of the leader.
 //  5. writeTokenAndReadyForQuery sends the token and ReadyForQuery.
 //  6. keepOrReleaseConn releases the connection unless the session is in a transaction or pinned.
 //

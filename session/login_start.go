@@ -28,10 +28,10 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	}
 	s.config = s.srv.options()
 	policy := s.effectivePolicy(s.config, startup.Database, startup.User)
-	s.policy = s.srv.internReadPolicy(s.config, policy)
-	s.basePolicy = s.policy
+	s.policy.Current = s.srv.internReadPolicy(s.config, policy)
+	s.policy.Base = s.policy.Current
 	params, variables := variable.ExtractFromStartup(startup.Params)
-	tokens, err := s.applyStartupVariables(variables)
+	tokens, err := s.policy.ApplyStartup(variables)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 		if err := s.front.Write(response[:authOKLen]); err != nil { // drivers accept no notice before AuthenticationOk
 			return err
 		}
-		if err := s.setVariables(tokens); err != nil {
+		if err := s.policy.Set(tokens, s.setToken); err != nil {
 			return err
 		}
 		response = response[authOKLen:]
@@ -150,7 +150,4 @@ func (g *greetingServers) AwaitLeader() bool {
 	return err == nil
 }
 
-func (g *greetingServers) HasWriteLease(node int) bool {
-	_, ok := g.srv.leaderEpochIfWritable(node)
-	return ok
-}
+func (g *greetingServers) HasWriteLease(node int) bool { return g.srv.mayWriteTo(node) }

@@ -38,7 +38,7 @@ func (s *Server) closeHeldConnections(node int) {
 func (ls *loopState) closeHeldConnections(node int) {
 	ls.wakeSessionsWaitingForFormerLeader()
 	for x := range ls.sessions {
-		if x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil {
+		if x.held.Conn != nil && x.held.Conn.Node == node && x.closeCause == nil {
 			x.interruptConn(errServerChanged)
 		}
 	}

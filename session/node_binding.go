@@ -4,6 +4,7 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -41,19 +42,19 @@ func (s *Server) watchDatabases() {
 
 // checkFollowerConn returns a connLostError if the batch must not run on the held follower connection.
 func (s *session) checkFollowerConn() error {
-	if !s.group.InCurrentDatabase(s.serverConn) {
+	if !s.held.Group.InCurrentDatabase(s.held.Conn) {
 		return &connLostError{cause: errDatabaseRenamed}
 	}
 	// A transaction that began on a standby stays read-only, so only a new one can write. Before its
 	// Sync has arrived, a batch may still begin one.
 	class := &s.cycle.class
-	mayBeginWrite := s.cycle.AwaitingSync || !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && !s.txn.IsOnServer())
-	if mayBeginWrite && !s.isPromoted() {
+	mayBeginWrite := s.cycle.AwaitingSync || !sqltext.IsRead(class.Kind) && (class.Multi || class.Kind == route.Write && !s.txn.IsOnServer())
+	if mayBeginWrite && !s.held.IsPromoted() {
 		if err := s.refreshStandbyStatus(); err != nil {
 			return err
 		}
 	}
-	if s.isPromoted() && (s.readOnly || mayBeginWrite || !s.txn.IsOnServer()) {
+	if s.held.IsPromoted() && (s.readOnly || mayBeginWrite || !s.txn.IsOnServer()) {
 		return &connLostError{cause: errFollowerPromoted}
 	}
 	return nil
@@ -72,31 +73,19 @@ func (s *session) refreshStandbyStatus() error {
 	})
 }
 
-// isPromoted reports whether the server of the held follower connection is known to accept writes.
-func (s *session) isPromoted() bool {
-	return s.serverConn.Role == topology.RoleLeader || !s.group.HasCurrentRole(s.serverConn)
-}
-
-// recordStandbyStatus handles a server's report of in_hot_standby.
-func (s *session) recordStandbyStatus(value string) {
-	if c := s.serverConn; value == "off" && c.Role != topology.RoleLeader {
-		c.Role, c.Unfit = topology.RoleLeader, true
-	}
-}
-
 // needsReadOnlyGuard reports whether a read-only session is about to send a batch that may begin a
 // transaction and write. DISCARD ALL must be the first statement of its transaction.
 func (s *session) needsReadOnlyGuard() bool {
 	c := &s.cycle
 	return s.readOnly && !s.txn.IsOnServer() && !c.SentToServer && c.class.Reset != route.ResetDiscardAll &&
-		(c.AwaitingSync || !isReadKind(c.class.Kind) && (c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly))
+		(c.AwaitingSync || !sqltext.IsRead(c.class.Kind) && (c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly))
 }
 
 // queueReadOnlyGuard makes the transaction read-only in which the next message of a read-only session
 // runs, in case its follower is promoted while the message is on its way. No Sync follows the guard,
 // so both share a transaction. It takes no snapshot, so the client can still choose the isolation level.
 func (s *session) queueReadOnlyGuard(next byte) {
-	if next == wire.Query && !s.cycle.class.Multi && s.serverKeepsImplicitTxn() {
+	if next == wire.Query && !s.cycle.class.Multi && s.held.ServerKeepsImplicitTxn() {
 		return // the guard's transaction would stay open, even if its Execute were suspended
 	}
 	s.cycle.Command("SET transaction_read_only = on")

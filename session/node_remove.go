@@ -46,7 +46,7 @@ func (s *Server) Forget(node int) bool {
 // memory).
 func (ls *loopState) forgetNode(node int) bool {
 	for x := range ls.sessions {
-		if x.serverConn != nil && x.serverConn.Node == node {
+		if x.held.Conn != nil && x.held.Conn.Node == node {
 			return false
 		}
 	}
@@ -63,7 +63,7 @@ func (ls *loopState) forgetNode(node int) bool {
 // leader.
 func (ls *loopState) wakeSessionsWaitingForFormerLeader() {
 	for x := range ls.sessions {
-		if x.serverConn == nil && x.waitsForFormerLeader() {
+		if x.held.Conn == nil && x.waitsForFormerLeader() {
 			x.waiter.Wake()
 		}
 	}

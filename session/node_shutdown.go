@@ -26,9 +26,9 @@ var serverShutdownError = wire.Error{Code: sqlstate.AdminShutdown, Message: "ter
 func (ls *loopState) closeIdleConnsToNode(node int) {
 	for x := range ls.sessions {
 		switch {
-		case x.serverConn == nil && x.waitsForFormerLeader():
+		case x.held.Conn == nil && x.waitsForFormerLeader():
 			x.waiter.Wake()
-		case x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil && !x.isBusy() && !x.txn.IsOpen():
+		case x.held.Conn != nil && x.held.Conn.Node == node && x.closeCause == nil && !x.isBusy() && !x.txn.IsOpen():
 			x.interruptConn(errServerShuttingDown)
 		}
 	}

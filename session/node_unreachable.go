@@ -25,14 +25,14 @@ func (o *Options) leaderSilenceLimit() time.Duration { return max(o.Silence, o.L
 // shouldAbandonServerConn reports whether the connection that the session holds must be closed because
 // its server has stopped responding. A connection that has received data in the meantime is kept.
 func (s *session) shouldAbandonServerConn(v *topology.View, now topology.Instant) bool {
-	o, n := s.srv.options(), &v.Nodes[s.serverConn.Node]
+	o, n := s.srv.options(), &v.Nodes[s.held.Conn.Node]
 	hasLasted := func(since topology.Instant, limit time.Duration) bool {
-		return since != 0 && now.Since(since) >= limit && s.serverConn.Net.Quiet() >= limit
+		return since != 0 && now.Since(since) >= limit && s.held.Conn.Net.Quiet() >= limit
 	}
 	switch {
 	case o.Silence == 0:
 		return false
-	case s.onLeader: // an idle pinned session waits for nothing, and would lose its state
+	case s.held.OnLeader: // an idle pinned session waits for nothing, and would lose its state
 		return (s.isBusy() || s.txn.IsOpen()) && hasLasted(n.Unreachable, o.leaderSilenceLimit())
 	case n.Unreachable != 0 && s.canRetryReadElsewhere(v) && hasLasted(n.Unreachable, now.Since(n.Unreachable)):
 		return true
@@ -44,7 +44,7 @@ func (s *session) shouldAbandonServerConn(v *topology.View, now topology.Instant
 // canRetryReadElsewhere reports whether the session is waiting for a read that would be retried if its
 // connection were lost, and another node could serve it.
 func (s *session) canRetryReadElsewhere(v *topology.View) bool {
-	if s.requestState == nil || s.pins != route.PinNone {
+	if s.requestState == nil || s.held.Pins != route.PinNone {
 		return false
 	}
 	onShortcut := s.shortcut.stage == stageSent || s.shortcut.stage == stageSpeculating
@@ -60,7 +60,7 @@ func isUnresponsiveServerError(err error) bool {
 }
 
 // useWhileReachable calls use with a connection that the session has acquired but does not hold as
-// s.serverConn. It closes the connection if the node becomes unreachable before use returns.
+// s.held.Conn. It closes the connection if the node becomes unreachable before use returns.
 func (s *session) useWhileReachable(c *backend.Conn, use func(*backend.Conn) error) error {
 	node, inUse := c.Node, true
 	wait := s.srv.watcher.Await(lagwatch.Need{Node: noNode}, func(v *topology.View) bool { return v.Nodes[node].Unreachable != 0 }, func() {

@@ -102,10 +102,10 @@ func (ls *loopState) closeUnresponsiveConns(node int) {
 	now := topology.Now()
 	for x := range ls.sessions {
 		v := x.srv.board.View()
-		if x.serverConn == nil && int(x.queuedForLeader) == node && v.Nodes[node].Unreachable != 0 {
+		if x.held.Conn == nil && int(x.queuedForLeader) == node && v.Nodes[node].Unreachable != 0 {
 			x.waiter.Wake()
 		}
-		if x.serverConn == nil || x.serverConn.Node != node || x.closeCause != nil || !x.shouldAbandonServerConn(v, now) {
+		if x.held.Conn == nil || x.held.Conn.Node != node || x.closeCause != nil || !x.shouldAbandonServerConn(v, now) {
 			continue
 		}
 		x.srv.counters.SilentConnections.Add(1)

@@ -19,9 +19,9 @@ import (
 // client's own Parse, so that this session may use it. The name argument is the client's name for
 // the statement.
 func (s *session) isPreparedOnConn(stmt *prepared.Statement, name string) bool {
-	onConn, parsedAt := &s.serverConn.Statements, s.statements.ParsedAt(name)
+	onConn, parsedAt := &s.held.Conn.Statements, s.statements.ParsedAt(name)
 	otherConstants := s.mayAnalyzeWithOtherSettings(stmt)
-	if at := s.serverConn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.settings.HasOtherRole(stmt)) {
+	if at := s.held.Conn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.settings.HasOtherRole(stmt)) {
 		parsedAt = at // the server would analyze an older copy again
 	}
 	return onConn.HasSince(stmt.ID, parsedAt) || otherConstants && onConn.HasReservedSince(stmt.ID, parsedAt, s.id)
@@ -52,7 +52,7 @@ func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreat
 
 // mayHaveTempObjects reports whether the session may have temporary objects.
 func (s *session) mayHaveTempObjects() bool {
-	return s.txn.MayHave(txn.TempObjects) || s.pins&route.PinTemporary != 0
+	return s.txn.MayHave(txn.TempObjects) || s.held.Pins&route.PinTemporary != 0
 }
 
 // mayAffectLaterParsing reports whether a statement of this class may change how later statements of
@@ -86,14 +86,14 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 // types than the recorded ones. This means that DDL has run without the proxy seeing it. Sessions that
 // prepared the statement earlier must not use the new version, and this session gets a new statement.
 func (s *session) handleChangedTypes(stmt *prepared.Statement, name, params, result string) {
-	s.serverConn.Statements.Expire(stmt.ID)
+	s.held.Conn.Statements.Expire(stmt.ID)
 	s.statements.Registry().Unregister(stmt)
 	s.db.RecordDDL()
 	if s.statements.Named(name) != stmt {
 		return
 	}
 	own := s.statements.Registry().Acquire(stmt.ParseContext, stmt.Settings, stmt.Body, s.db.ChangeCount())
-	own.StoreTypes(params, result, s.serverConn.DatabaseOID, s.statements.Len())
+	own.StoreTypes(params, result, s.held.Conn.DatabaseOID, s.statements.Len())
 	s.statements.Remember(name, own)
 	s.statements.SetParsedAt(name, s.cycle.parsedAt)
 }

@@ -33,7 +33,7 @@ func (s *session) recordTypes(st *step, msg []byte) (done bool) {
 	}
 	params, result := description[min(wire.HeaderLen, len(description)):], prepared.ResultTypeOf(msg)
 	// The result of FETCH or EXECUTE may change, because the server does not fix it at the Parse.
-	switch changed := !stmt.StoreTypes(params, result, s.serverConn.DatabaseOID, s.statements.Len()) && stmt.Analyzed; {
+	switch changed := !stmt.StoreTypes(params, result, s.held.Conn.DatabaseOID, s.statements.Len()) && stmt.Analyzed; {
 	case changed && st.Purpose == exchange.PurposeCheckResultType:
 		s.ensureServerWriteBuffer()
 		s.cycle.FailResultTypeCheck()

@@ -104,8 +104,8 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 		s.cycle.OpenPortal(setting.SwapQuery(restore, onlyIf))
 		s.cycle.Execute(exchange.InternalName, len(restore), step{})
 	}
-	s.cycle.Parse(name, st.Stmt.ParseBody(s.serverConn.DatabaseOID), st)
-	if onConn := &s.serverConn.Statements; onConn.Own == nil {
+	s.cycle.Parse(name, st.Stmt.ParseBody(s.held.Conn.DatabaseOID), st)
+	if onConn := &s.held.Conn.Statements; onConn.Own == nil {
 		s.queueResultTypeCheck(name, st.Stmt)
 	} else { // the client may never use the statement, and must still be able to deallocate it
 		onConn.Unchecked[name] = struct{}{}
@@ -124,18 +124,18 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 //   - The session's role has changed. If the current role lacks USAGE on a schema, the original role is tried.
 func (s *session) prepareFirstStatement() error {
 	c := &s.cycle
-	if s.txn.ServerStatus() == wire.Failed || len(c.Unsent()) == 0 || s.serverConn.Statements.Own != nil {
+	if s.txn.ServerStatus() == wire.Failed || len(c.Unsent()) == 0 || s.held.Conn.Statements.Own != nil {
 		return nil
 	}
 	st := &c.Unsent()[0]
 	if st.Type != wire.Bind && st.Type != wire.Describe || st.Stmt == nil || !s.settings.HasChangedSince(st.Stmt, setting.ParserSettings...) {
 		return nil
 	}
-	if !s.settings.HasOtherRole(st.Stmt) && (s.txn.IsOnServer() || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.Stmt, st.Name) {
+	if !s.settings.HasOtherRole(st.Stmt) && (s.txn.IsOnServer() || sqltext.IsRead(c.class.Kind)) || s.isPreparedOnConn(st.Stmt, st.Name) {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
-		err := s.prepareUnderEitherRole(st.Stmt, func() { s.ensurePrepared(s.serverConn, st.Stmt, st.Name) })
+		err := s.prepareUnderEitherRole(st.Stmt, func() { s.ensurePrepared(s.held.Conn, st.Stmt, st.Name) })
 		// The batch would wait for the same lock again.
 		if err == nil && (c.FailedWith(sqlstate.QueryCanceled) || c.FailedWith(sqlstate.LockNotAvailable)) {
 			return wire.DecodeError(c.ErrorResponse)
@@ -167,7 +167,7 @@ func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]s
 	if s.txn.IsOnServer() || b.complete && !s.cycle.class.Multi {
 		return preQueries, nil
 	}
-	c, connStmts := &s.cycle, &s.serverConn.Statements
+	c, connStmts := &s.cycle, &s.held.Conn.Statements
 	for i := range c.Unsent() {
 		st := &c.Unsent()[i]
 		switch {
@@ -183,7 +183,7 @@ func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]s
 			for _, sql := range preQueries {
 				s.queueQuery(sql)
 			}
-			s.ensurePrepared(s.serverConn, st.Stmt, st.Name)
+			s.ensurePrepared(s.held.Conn, st.Stmt, st.Name)
 			return s.sendSyncAndWait()
 		})
 		if preQueries = nil; err != nil {

@@ -30,7 +30,7 @@ func (s *session) prepareStatementsReferencedInSQL() error {
 		return nil
 	}
 	class := s.cycle.class // a copy, because internal queries replace s.cycle
-	clientNames := s.serverConn.Statements.Own
+	clientNames := s.held.Conn.Statements.Own
 	known := s.statements.Named(class.Name) != nil
 	switch _, onConn := clientNames[class.Name]; {
 	case clientNames == nil:
@@ -71,12 +71,12 @@ func (s *session) prepareStatementsReferencedInSQL() error {
 // would on a direct connection, instead of reporting a missing statement.
 func (s *session) prepareForSQLExecute(name string) error {
 	stmt := s.statements.Named(name)
-	if _, onConn := s.serverConn.Statements.Own[name]; onConn || stmt == nil {
+	if _, onConn := s.held.Conn.Statements.Own[name]; onConn || stmt == nil {
 		return nil
 	}
 	var errResponse []byte
 	err := s.queryBeforeBatch(func() error {
-		err := s.queryIgnoringErrors(func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
+		err := s.queryIgnoringErrors(func() { s.queueParseWithClientName(s.held.Conn, name, stmt) })
 		errResponse = s.cycle.ErrorResponse
 		return err
 	})
@@ -130,7 +130,7 @@ func (s *session) mergeClassOfExecuteTarget(c *route.Class, st *prepared.Stateme
 func (s *session) prepareEmptyStatement(name string) error {
 	s.ensureServerWriteBuffer()
 	s.queueCloseOfPlaceholder()
-	s.serverConn.Statements.Placeholder = name
+	s.held.Conn.Statements.Placeholder = name
 	s.cycle.Parse(name, []byte{0, 0, 0}, step{})
 	s.cycle.Sync()
 	return s.awaitInternalResponses()
@@ -138,7 +138,7 @@ func (s *session) prepareEmptyStatement(name string) error {
 
 // queueCloseOfPlaceholder closes the empty statement that a failed DEALLOCATE has left, if any.
 func (s *session) queueCloseOfPlaceholder() {
-	if name := s.serverConn.Statements.Placeholder; name != "" {
+	if name := s.held.Conn.Statements.Placeholder; name != "" {
 		s.cycle.CloseStatement(name, step{})
 	}
 }
@@ -151,8 +151,8 @@ func (s *session) useClientStatementNames() error {
 		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.cycle.Sync) })
 		for name, stmt := range s.statements.All() {
 			// in a transaction, one failed Parse makes the later ones fail
-			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.settings.HasOtherRole(stmt)) {
-				err = s.prepareUnderEitherRole(stmt, func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
+			if _, ok := s.held.Conn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.settings.HasOtherRole(stmt)) {
+				err = s.prepareUnderEitherRole(stmt, func() { s.queueParseWithClientName(s.held.Conn, name, stmt) })
 			}
 		}
 		return err
@@ -186,22 +186,22 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 // pipeline no Sync can be added, so one failed Parse makes the pipeline fail.
 func (s *session) queueStatementsUnderClientNames(sync func()) {
 	stmts := s.cycle.NamedStatements(&s.statements)
-	s.setPinReasons(s.pins | route.PinPrepared)
-	s.recheckPins = true
+	s.held.SetPins(s.held.Pins | route.PinPrepared)
+	s.held.RecheckPins = true
 	var closing step
-	if s.serverConn.Statements.Own == nil {
+	if s.held.Conn.Statements.Own == nil {
 		closing.NameChange = exchange.NamesExposed
 	}
 	s.cycle.CloseStatement(prepared.Scratch.Name, closing)
 	if closing.NameChange == exchange.NamesExposed {
 		s.queueCloseOfPlaceholder()
 	}
-	for _, id := range s.serverConn.Statements.Expose() {
+	for _, id := range s.held.Conn.Statements.Expose() {
 		s.cycle.CloseStatement(prepared.NameOf(id), step{Stmt: &prepared.Statement{ID: id}})
 	}
 	for _, name := range s.namesInParseOrder(stmts) {
-		if _, onConn := s.serverConn.Statements.Own[name]; !onConn {
-			s.queueParseWithClientName(s.serverConn, name, stmts[name])
+		if _, onConn := s.held.Conn.Statements.Own[name]; !onConn {
+			s.queueParseWithClientName(s.held.Conn, name, stmts[name])
 			sync()
 		}
 	}
@@ -296,7 +296,7 @@ func (s *session) checksMarkerInTxn() bool {
 // statements of both the connection and the session. run is the wrapper for the internal query.
 func (s *session) detectDeallocateAll(run func(func() error) error) error {
 	s.sentinelPending = false
-	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(prepared.Marker.ID) || s.statements.UnnamedTooLong {
+	if s.held.Conn.Statements.Own != nil || !s.held.Conn.Statements.Has(prepared.Marker.ID) || s.statements.UnnamedTooLong {
 		return nil
 	}
 	var remaining string
@@ -304,8 +304,8 @@ func (s *session) detectDeallocateAll(run func(func() error) error) error {
 		remaining, err = s.queryValue(countSentinelQuery)
 		return err
 	})
-	if err == nil && s.serverConn != nil && remaining == "0" {
-		s.serverConn.Statements.Clear()
+	if err == nil && s.held.Conn != nil && remaining == "0" {
+		s.held.Conn.Statements.Clear()
 		s.statements.ForgetNamed()
 	}
 	return err
@@ -321,11 +321,11 @@ func (s *session) useSharedStatementNames() error {
 		}
 		return err
 	})
-	if err != nil || s.serverConn == nil { // the query failed or the connection was lost
+	if err != nil || s.held.Conn == nil { // the query failed or the connection was lost
 		return err
 	}
-	clientNames := s.serverConn.Statements.Own
-	s.serverConn.Statements.Clear()
+	clientNames := s.held.Conn.Statements.Own
+	s.held.Conn.Statements.Clear()
 	for name := range strings.FieldsSeq(remaining) {
 		b, _ := hex.DecodeString(name)
 		delete(clientNames, string(b))

@@ -10,6 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -140,7 +141,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 				st.Purpose = exchange.PurposeExplain
 			}
 			class, fingerprint := s.classifyAndFingerprintSQL(text)
-			if name := shownVariable(&class); name != "" {
+			if name := variable.ShownBy(&class); name != "" {
 				st.Purpose, st.Name = exchange.PurposeShowVariable, name
 			}
 			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
@@ -317,28 +318,14 @@ func (s *session) lookupStatement(name []byte) *prepared.Statement {
 	return s.cycle.FindStatement(name, &s.statements)
 }
 
-// mergeClass merges the classification of one more statement into the batch's classification. A
-// batch of one statement is classified like that statement, and a batch that contains only reads
-// counts as a read.
+// mergeClass merges the classification of one more statement into the batch's classification.
 func (b *batch) mergeClass(c route.Class) {
 	b.numStatements++
 	b.soleStmt, b.lastKind = nil, c.Kind
-	if c.Kind == route.Own {
-		c.Kind = route.Read
-		if !slices.Contains(b.shownVariables, c.Name) {
-			b.shownVariables = append(b.shownVariables, c.Name)
-		}
+	if c.Kind == route.Own && !slices.Contains(b.shownVariables, c.Name) {
+		b.shownVariables = append(b.shownVariables, c.Name)
 	}
-	switch before := b.class; {
-	case b.numStatements == 1:
-		b.class = c
-	case before == c: // nothing to merge; usually the Parse and the Bind of one statement
-	case isReadKind(before.Kind) && isReadKind(c.Kind):
-		b.class = route.Join(before, c)
-		b.class.Kind, b.class.Reason, b.class.Multi = route.Read, route.ReasonRead, false
-	default:
-		b.class = route.Join(before, c)
-	}
+	sqltext.Merge(&b.class, &c, b.numStatements == 1)
 }
 
 // addStatementToBatch merges a prepared statement's classification and routing hint into the batch. Most
@@ -366,8 +353,6 @@ func (b *batch) countLastStatementIfRead() {
 		b.numReads++
 	}
 }
-
-func isReadKind(k route.Kind) bool { return k == route.Read || k == route.Empty }
 
 func newProtocolError(text string) error {
 	return &wire.Error{Severity: "FATAL", Code: sqlstate.ProtocolViolation, Message: text}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/held"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -92,7 +93,7 @@ func (s *session) adjustClassForSessionState(c *route.Class, text []byte, catalo
 func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, names *route.Catalog) (saved bool) {
 	if c.Unseen != "" {
 		s.db.LoadRelations(c)
-	} else if c.Reason == route.ReasonUnknownRelation && s.pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
+	} else if c.Reason == route.ReasonUnknownRelation && s.held.Pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
 		s.db.ReloadForUnknownRelation() // the relation may have been created by DDL that bypassed this proxy
 	}
 	if !c.Unknown() && !s.lacksRelationInfo(c) {
@@ -100,10 +101,10 @@ func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, n
 	}
 	if saved = s.catalogReloadMayClassify(c) || s.db.CatalogOrBuiltin() != names; saved {
 		if s.cycle.unresolved == nil {
-			s.cycle.unresolved = make(map[string]unclassifiedStatementInfo)
+			s.cycle.unresolved = make(map[string]held.Statement)
 		}
 		if _, ok := s.cycle.unresolved[string(text)]; !ok { // the lookup does not copy the text
-			s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{reading: s.settings.ReadingOf(sqltext.IsASCII(text)), changesSchema: c.Schema, changesDefaults: c.Defaults}
+			s.cycle.unresolved[string(text)] = held.Statement{Reading: s.settings.ReadingOf(sqltext.IsASCII(text)), ChangesSchema: c.Schema, ChangesDefaults: c.Defaults}
 		}
 	}
 	c.Sets = route.Union(c.Sets, route.AnySetting)

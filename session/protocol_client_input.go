@@ -19,7 +19,7 @@ func (s *session) forwardClientInput() error {
 			return err
 		}
 	}
-	if s.readOnly && s.isPromoted() { // a client can keep a batch open for as long as it likes
+	if s.readOnly && s.held.IsPromoted() { // a client can keep a batch open for as long as it likes
 		return &connLostError{cause: errFollowerPromoted}
 	}
 	s.lastInputAt = s.loop.Clock()
@@ -106,9 +106,9 @@ func (s *session) forwardRestOfBatch() error {
 			}
 		}
 	}
-	s.cycle.needsClientNames = b.class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil
+	s.cycle.needsClientNames = b.class.Prepared > route.PreparedEnds && s.held.Conn.Statements.Own == nil
 	s.mergeClassIntoRunningBatch(b.class, b.numStatements)
-	s.queueUnsentMessages(s.serverConn, nil)
+	s.queueUnsentMessages(s.held.Conn, nil)
 	if s.cycle.forwardedBytes += b.size; s.cycle.forwardedBytes >= longBatchPeriod && !b.complete {
 		s.dropCompletedSteps()
 		s.cycle.forwardedBytes, flush = 0, true // the Flush completes the remaining steps before the next call
@@ -147,7 +147,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		}
 		// With the client's names on the connection, the server itself finds a name in use. After a
 		// DEALLOCATE in this batch, the name may be free.
-		if len(name) > 0 && s.lookupStatement(name) != nil && s.serverConn.Statements.Own == nil && s.cycle.class.Reset < route.ResetDeallocate {
+		if len(name) > 0 && s.lookupStatement(name) != nil && s.held.Conn.Statements.Own == nil && s.cycle.class.Reset < route.ResetDeallocate {
 			st.Form, st.Name, st.Stmt, class = exchange.FormDuplicateName, string(name), prepared.Scratch, malformedClass
 			s.cycle.ParseAsScratch([]byte{0, 0, 0}) // so that the server finds the name in use
 			rest = after
@@ -172,16 +172,16 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		if st.Form == exchange.FormBlocked {
 			s.cycle.Out = wire.AppendBindHead(s.cycle.Out, portal, prepared.MissingName, size-fixed)
 			rest = after
-		} else if st.Stmt != nil && s.serverConn.Statements.Own == nil {
+		} else if st.Stmt != nil && s.held.Conn.Statements.Own == nil {
 			st.Name = string(name)
-			s.ensurePrepared(s.serverConn, st.Stmt, st.Name)
+			s.ensurePrepared(s.held.Conn, st.Stmt, st.Name)
 			s.cycle.Out = wire.AppendBindHead(s.cycle.Out, portal, st.Stmt.Name, size-fixed)
 			rest = after
 		} else if st.Stmt != nil {
 			st.Name = string(name)
-			s.queueMessageWithClientStatementName(s.serverConn, &st, nil)
+			s.queueMessageWithClientStatementName(s.held.Conn, &st, nil)
 		} else {
-			s.closeOtherSessionsStatement(s.serverConn, name)
+			s.closeOtherSessionsStatement(s.held.Conn, name)
 		}
 	default:
 		return wire.ErrFraming
@@ -205,8 +205,6 @@ func (s *session) mergeClassIntoRunningBatch(c route.Class, numStatements int) {
 	if numStatements == 0 {
 		return
 	}
-	all := batch{class: s.cycle.class, numStatements: 1}
-	all.mergeClass(c)
-	s.cycle.class = all.class
-	s.markConnRanUserCode()
+	sqltext.Merge(&s.cycle.class, &c, false)
+	s.reuse.RecordBatch(&s.cycle.class)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/held"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -95,7 +96,7 @@ type batchInfo struct {
 	blocked  route.Fingerprint // fingerprint of the batch's first statement that an administrator has blocked, if any
 
 	// statements whose effects are unknown until the catalog is reloaded, keyed by SQL text
-	unresolved      map[string]unclassifiedStatementInfo
+	unresolved      map[string]held.Statement
 	resolvingLoad   uint64 // sequence number of the catalog load that is needed to classify the batch's statements, if known
 	resolvedNextval bool   // a statement that is not in unresolved may call nextval
 }
@@ -162,7 +163,7 @@ func (c *cycle) allClientResponsesReceived() bool {
 // Parse for each statement that must first be prepared on conn.
 func (s *session) queueUnsentMessages(conn *backend.Conn, preQueries []string) {
 	c := &s.cycle
-	if (s.onLeader || s.txn.IsOnServer()) && s.srv.options().SyncCommits {
+	if (s.held.OnLeader || s.txn.IsOnServer()) && s.srv.options().SyncCommits {
 		s.scanForSuppressedWarnings()
 	}
 	needsSentinel := s.batchMayDeallocate() && s.txn.ServerStatus() != wire.Failed && !c.IsSkipping()
@@ -255,7 +256,7 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 		s.ensurePrepared(conn, st.Stmt, st.Name)
 		s.cycle.Out = wire.AppendTarget(s.cycle.Out, wire.Describe, st.Stmt.Name)
 	// A statement that the proxy has not stored exists on the pinned connection under the client's name.
-	case st.Type == wire.Close && st.TargetType == 'S' && (st.Stmt != nil || st.Name == "" || (s.pins|s.cycle.class.Pin)&route.PinUnread == 0):
+	case st.Type == wire.Close && st.TargetType == 'S' && (st.Stmt != nil || st.Name == "" || (s.held.Pins|s.cycle.class.Pin)&route.PinUnread == 0):
 		st.Action = exchange.ActionRespond
 	case st.Type == wire.Bind || st.Type == wire.Describe && st.TargetType == 'S':
 		s.closeOtherSessionsStatement(conn, []byte(st.Name))
@@ -359,9 +360,9 @@ func (s *session) stepBody(st *step) []byte {
 
 // abandonPendingMessages stops waiting for responses.
 func (s *session) abandonPendingMessages() {
-	if s.serverConn == nil {
+	if s.held.Conn == nil {
 		s.cycle.Abandon(nil)
 	} else {
-		s.cycle.Abandon(&s.serverConn.Statements)
+		s.cycle.Abandon(&s.held.Conn.Statements)
 	}
 }

@@ -61,11 +61,11 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 // An open transaction is failed afterwards; one on a server must already have failed there.
 func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 	s.txn.Fail()
-	if s.serverConn == nil {
+	if s.held.Conn == nil {
 		paramMessages := s.revertReportedParams()
 		s.front.Out.AppendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
 	}
-	s.front.Out.AppendMessage(s.serverConn, e.Append)
+	s.front.Out.AppendMessage(s.held.Conn, e.Append)
 	if err := s.flushToClient(); err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 
 // sendReadyForQuery ends the response to a batch with ReadyForQuery.
 func (s *session) sendReadyForQuery() error {
-	s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return s.settings.AppendReadyForQuery(b, s.txn.Status()) })
+	s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return s.settings.AppendReadyForQuery(b, s.txn.Status()) })
 	return s.flushToClient()
 }
 

@@ -45,7 +45,7 @@ func (s *session) runInternalQueries(run func() error) error {
 		s.cycle.replace(saved)
 	}()
 	err := run()
-	s.front.Out.Reset(s.serverConn)
+	s.front.Out.Reset(s.held.Conn)
 	if err != nil {
 		s.releaseServerWriteBuffer()
 	}
@@ -63,7 +63,7 @@ func (s *session) queryBeforeBatch(run func() error) error {
 	// On a direct connection, a cancel does nothing once the statement has completed.
 	saved := s.cycle.replace(cycle{internal: true, ignoresCancel: s.cycle.ReadyStatus == wire.InTx})
 	if s.cycle.ignoresCancel {
-		s.awaitCancelRequests(s.serverConn)
+		s.awaitCancelRequests(s.held.Conn)
 	}
 	if s.pendingSettings != nil {
 		s.ensureServerWriteBuffer()
@@ -95,7 +95,7 @@ func (s *session) queryAfterBatch(run func() error) error {
 	if !errors.As(err, &lost) {
 		return err
 	}
-	s.front.Out.Reset(s.serverConn)
+	s.front.Out.Reset(s.held.Conn)
 	if hadState := s.discardLostConn(); !hadState && !lost.endsSession { // no session state is known to be lost
 		return nil
 	}

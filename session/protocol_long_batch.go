@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -76,13 +77,13 @@ func (s *session) mustSplitFollowerTxnBatch(b *batch, typ byte, size int) bool {
 	if len(steps) == 0 || steps[len(steps)-1].Type != wire.Execute || s.txn.Status() != wire.InTx || !s.isTxnForFollower() {
 		return false
 	}
-	endsTxn := s.serverConn != nil && (b.lastKind == route.Commit || b.lastKind == route.Rollback)
+	endsTxn := s.held.Conn != nil && (b.lastKind == route.Commit || b.lastKind == route.Rollback)
 	if !endsTxn && !s.mustWaitForLeaderConn() {
 		return false
 	}
-	if isReadKind(b.class.Kind) {
+	if sqltext.IsRead(b.class.Kind) {
 		msg := s.front.In.Bytes()[b.size:min(b.size+size, s.front.In.Len())]
-		if next, ok := s.classifyUnreadMessage(typ, wire.Body(msg)); !ok || isReadKind(next.Kind) {
+		if next, ok := s.classifyUnreadMessage(typ, wire.Body(msg)); !ok || sqltext.IsRead(next.Kind) {
 			return false
 		}
 	}
@@ -139,7 +140,7 @@ func (s *session) checkLongBindOnFollower() error {
 // isTxnForFollower reports whether the client is in a transaction that is on a follower or may begin on
 // one, and that could move to the leader.
 func (s *session) isTxnForFollower() bool {
-	return s.txn.IsOpen() && !s.readOnly && (s.txn.IsDeferred() && !s.txn.MayWriteLater() || s.serverConn != nil && !s.onLeader)
+	return s.txn.IsOpen() && !s.readOnly && (s.txn.IsDeferred() && !s.txn.MayWriteLater() || s.held.Conn != nil && !s.held.OnLeader)
 }
 
 // anyRead returns a batch that stands for reads of unknown tables.

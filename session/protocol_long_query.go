@@ -13,7 +13,7 @@ import (
 // beginScanningLongQuery starts scanning a long Query, given the first bytes of its text, and marks the
 // connection as not reusable.
 func (s *session) beginScanningLongQuery(text []byte) {
-	s.serverConn.Unfit = true
+	s.held.Conn.Unfit = true
 	s.cycle.longQuery = route.NewLongText(s.db.LastLoad().Catalog)
 	s.scanLongQueryChunk(text)
 }

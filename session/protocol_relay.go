@@ -29,7 +29,7 @@ func (e *connLostError) Error() string { return "server connection lost: " + e.c
 // other. A write to the client does block, so a client that does not read stops the proxy from
 // reading from the server.
 func (s *session) relayUntilResponseEnds() error {
-	c, server := &s.cycle, s.serverConn.Net
+	c, server := &s.cycle, s.held.Conn.Net
 	s.respondToProxyHandledMessages()
 	if !c.responseHeld && c.AwaitingSync {
 		if err := s.flushUnlessEarly(); err != nil { // the client may be waiting for this output
@@ -77,7 +77,7 @@ func (s *session) relayUntilResponseEnds() error {
 // awaitIO parks the task until a socket that the current request needs is ready. It returns an
 // error if the client has disconnected or the proxy is shutting down.
 func (s *session) awaitIO() (err error) {
-	server, recheckAt := s.serverConn.Net, wait.Forever
+	server, recheckAt := s.held.Conn.Net, wait.Forever
 	if s.client.HungUp() {
 		if recheckAt, err = s.checkClientDisconnect(); err != nil {
 			return err
@@ -111,7 +111,7 @@ func (s *session) padAbortedCopyData() {
 
 // readServer reads once from the server connection and processes the messages received.
 func (s *session) readServer() error {
-	in := &s.serverConn.In
+	in := &s.held.Conn.In
 	space := in.Space()
 	if len(space) == 0 {
 		if err := s.growServerBuffer(); err != nil {
@@ -119,10 +119,10 @@ func (s *session) readServer() error {
 		}
 		space = in.Space()
 	}
-	n, err := s.serverConn.Net.TryRead(space)
+	n, err := s.held.Conn.Net.TryRead(space)
 	in.Filled(n)
 	if n > 0 {
-		if s.onLeader && !s.mayContinueOnLeader() {
+		if s.held.OnLeader && !s.mayContinueOnLeader() {
 			return &connLostError{cause: errLeaderChanged}
 		}
 		return s.scanServerMessages()
@@ -144,7 +144,7 @@ func (s *session) readServer() error {
 // that must be read whole. If the kept response has reached maxHeldBytes, it is sent to the client
 // and the buffer does not grow.
 func (s *session) growServerBuffer() error {
-	in := &s.serverConn.In
+	in := &s.held.Conn.In
 	if s.front.Out.Scanned > 0 && in.Len() >= maxHeldBytes {
 		s.cycle.responseHeld = false
 		return s.flushToClient()
@@ -181,7 +181,7 @@ const serverSendBuffer = 8192
 func (s *session) flushUnlessEarly() error {
 	c := &s.cycle
 	if (c.AwaitingSync || c.ClientBytesLeft > 0) && !c.OutputIsDue && !s.front.MidMessage && c.ServerBytesLeft == 0 {
-		if n := len(s.front.Out.Bytes(s.serverConn)); n > 0 && n < serverSendBuffer {
+		if n := len(s.front.Out.Bytes(s.held.Conn)); n > 0 && n < serverSendBuffer {
 			return nil
 		}
 	}
@@ -191,10 +191,9 @@ func (s *session) flushUnlessEarly() error {
 // flushToClient writes the pending output to the client, or to s.capture if the proxy is capturing
 // the response. If the output tells the client of a commit, the session records that commit first.
 func (s *session) flushToClient() error {
-	if s.recordReportedCommit(); s.ackAfter != 0 {
-		s.waitUntilPeersDetectThisProxy()
-	}
-	data := s.front.Out.Bytes(s.serverConn)
+	s.recordReportedCommit()
+	s.token.DelayAck()
+	data := s.front.Out.Bytes(s.held.Conn)
 	if s.capture != nil {
 		s.capture.write(data)
 		data = nil
@@ -206,7 +205,7 @@ func (s *session) flushToClient() error {
 		err = s.front.Write(data)
 		s.front.MidMessage = s.cycle.ServerBytesLeft > 0
 	}
-	s.front.Out.Reset(s.serverConn)
+	s.front.Out.Reset(s.held.Conn)
 	return err
 }
 

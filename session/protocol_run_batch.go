@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -17,13 +18,13 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if s.waiter.Cancelled { // cancelled while waiting for a connection
 		return errCancelled
 	}
-	if s.onLeader && !s.mayContinueOnLeader() {
+	if s.held.OnLeader && !s.mayContinueOnLeader() {
 		return &connLostError{cause: errLeaderChanged}
 	}
-	if s.onLeader && s.readOnly {
+	if s.held.OnLeader && s.readOnly {
 		return errNowReadOnly
 	}
-	if !s.onLeader {
+	if !s.held.OnLeader {
 		if err := s.checkFollowerConn(); err != nil {
 			return err
 		}
@@ -31,10 +32,10 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if err := s.warnIfStartTimeChanged(b); err != nil {
 		return err
 	}
-	s.markConnRanUserCode()
-	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.txn.IsDeferred() && s.onLeader && c.hasBind
+	s.reuse.RecordBatch(&s.cycle.class)
+	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.txn.IsDeferred() && s.held.OnLeader && c.hasBind
 	c.mayCommit = s.needsCommitLSN(&c.class)
-	if s.onLeader && s.srv.options().SyncCommits {
+	if s.held.OnLeader && s.srv.options().SyncCommits {
 		s.recordCommitRisks()
 	}
 	if err := s.preparePoolForBatch(b); err != nil {
@@ -85,7 +86,7 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //   - In a transaction, run the added queries now. If one failed directly before a COMMIT, that would
 //     roll back without an error.
 func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
-	s.endOtherSequenceClaim()
+	s.reuse.EndOtherSequenceClaim()
 	if err = s.setUpConnInFailedTxn(); err != nil {
 		return nil, err
 	}
@@ -98,7 +99,7 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 	if err = s.prepareFirstStatement(); err != nil {
 		return nil, err
 	}
-	if preQueries, err = s.prepareDescribedStatements(b, s.sequenceResetSQL(b)); err != nil {
+	if preQueries, err = s.prepareDescribedStatements(b, s.reuse.SequenceResetSQL(&s.cycle.class, b.complete)); err != nil {
 		return nil, err
 	}
 	preQueries = append(preQueries, s.defineShownVariablesSQL(b)...)
@@ -122,7 +123,7 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 	if c.inReadOnlyBlock {
 		preQueries = append(preQueries, "BEGIN READ ONLY")
 	}
-	if s.queueUnsentMessages(s.serverConn, preQueries); c.inReadOnlyBlock {
+	if s.queueUnsentMessages(s.held.Conn, preQueries); c.inReadOnlyBlock {
 		s.cycle.Call(oidInsertLSN, exchange.ResultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
 		s.cycle.Query("COMMIT", step{})
 		c.MarkQueued()
@@ -135,7 +136,7 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		if b.endsWithFlush || c.IsFull() {
 			s.cycle.Flush()
 		}
-		c.mayCommit = s.onLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
+		c.mayCommit = s.held.OnLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
 		c.ConsumeBatch(&s.front.In)
 	}
 }
@@ -149,14 +150,14 @@ func (s *session) queueFollowUpQueries(b *batch) {
 	}
 	if c.mayCommit && b.complete && s.fetchesLSNAfterCommit() && s.commitsAndEndsIdle(&c.class) {
 		s.queueLSNCall(oidInsertLSN)
-		if s.srv.leaderSnapshot.tryStartRefresh() {
+		if s.srv.tokens.LeaderSnapshot.TryStartRefresh() {
 			s.queueSnapshotCall()
 		}
 	}
 	// the snapshot call must come last, because the client's response does not wait for it
 	if b.complete && s.shouldPrefetchSnapshot(&c.class) {
 		// the snapshot is valid only until the leader changes, so record the current epoch
-		s.followerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch)
+		s.token.FollowerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch)
 		s.queueSnapshotCall()
 		c.snapshotPrefetched = true
 	}
@@ -166,7 +167,7 @@ func (s *session) queueFollowUpQueries(b *batch) {
 // LSN is needed once the session is idle. That is assumed for everything on the leader except
 // ROLLBACK, SET, and a read or LISTEN outside a transaction.
 func (s *session) needsCommitLSN(class *route.Class) bool {
-	return s.onLeader && !s.srv.options().IgnorePositions && !(!s.txn.IsOnServer() && writesNothing(class)) &&
+	return s.held.OnLeader && !s.srv.options().IgnorePositions && !(!s.txn.IsOnServer() && writesNothing(class)) &&
 		class.Kind != route.Rollback && class.Reason != route.ReasonSetting && !(class.Listen && !s.txn.IsOnServer())
 }
 
@@ -174,7 +175,7 @@ func (s *session) needsCommitLSN(class *route.Class) bool {
 // transaction. That includes FETCH: outside a transaction it can only read a WITH HOLD cursor,
 // whose rows are already computed.
 func writesNothing(class *route.Class) bool {
-	return isReadKind(class.Kind) || class.SetsOnly || class.Reason == route.ReasonCursor
+	return sqltext.IsRead(class.Kind) || class.SetsOnly || class.Reason == route.ReasonCursor
 }
 
 // commitsAndEndsIdle reports whether a statement of this class commits and leaves the session idle.

@@ -17,13 +17,13 @@ import (
 // to the pending output. It leaves an incomplete message in the buffer, unless the message can be
 // streamed.
 func (s *session) scanServerMessages() error {
-	in, c := &s.serverConn.In, &s.cycle
+	in, c := &s.held.Conn.In, &s.cycle
 	verify := s.mustVerifyCommits()
 	for {
 		data := in.Bytes()[s.front.Out.Scanned:]
 		if c.ServerBytesLeft > 0 {
 			n := min(c.ServerBytesLeft, len(data))
-			s.front.Out.AppendServerBytes(s.serverConn, s.front.Out.Scanned, s.front.Out.Scanned+n)
+			s.front.Out.AppendServerBytes(s.held.Conn, s.front.Out.Scanned, s.front.Out.Scanned+n)
 			s.front.Out.Scanned += n
 			c.ServerBytesLeft -= n
 			if c.ServerBytesLeft > 0 {
@@ -152,7 +152,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	case wire.ParameterStatus:
 		name, value := parseParameterStatus(msg)
 		if name == "in_hot_standby" {
-			s.recordStandbyStatus(value)
+			s.held.RecordStandbyStatus(value)
 		}
 		// Do not tell the client whether the node is a standby, or repeat values that the client
 		// already has.
@@ -165,7 +165,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		if len(s.settings.Reported) >= maxReportedParams {
 			return &connLostError{cause: errors.New("server reported too many parameters")}
 		}
-		forward = !s.settings.DeferIfNeeded(s.serverConn, name, forward)
+		forward = !s.settings.DeferIfNeeded(s.held.Conn, name, forward)
 		s.settings.RecordReport(name, value)
 		c.paramReported = true
 	case wire.NoticeResponse:
@@ -181,14 +181,16 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		}
 	case wire.NotificationResponse:
 		forward = true
-		s.recordNotification()
+		if s.held.OnLeader {
+			s.token.RecordNotification(s.held.Conn.Node)
+		}
 	}
 	if forward {
 		c.OutputIsDue = c.OutputIsDue || typ == wire.NoticeResponse
-		s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+		s.front.Out.AppendServerBytes(s.held.Conn, offset, offset+len(msg))
 	}
 	if stepDone {
-		c.Complete(typ, &s.serverConn.Statements)
+		c.Complete(typ, &s.held.Conn.Statements)
 		s.recordCompletedStep(st)
 	}
 	return nil
@@ -210,7 +212,7 @@ func (s *session) recordCompletedStep(st *step) {
 	case st.Action == exchange.ActionConsume || st.Form == exchange.FormMalformed || st.Form == exchange.FormDuplicateName:
 	case st.Type == wire.Parse:
 		s.completeParse(st)
-		if s.pins == route.PinNone { // otherwise the statement may use what only this session has
+		if s.held.Pins == route.PinNone { // otherwise the statement may use what only this session has
 			st.Stmt.RecordAccepted(s.settings.ParseContext, s.connSpec.fingerprint, s.db.Generation())
 		}
 	case st.Type == wire.Close && st.TargetType == 'S': // the server received this Close because the connection uses the client's statement names
@@ -244,7 +246,7 @@ func (s *session) respondToProxyHandledMessages() {
 		switch {
 		case st.Type == wire.Describe:
 			params := *st.Stmt.ParamDescription()
-			s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, params...) })
+			s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return append(b, params...) })
 			typ = wire.NoData
 		case st.Type == wire.Close:
 			typ = wire.CloseComplete
@@ -255,7 +257,7 @@ func (s *session) respondToProxyHandledMessages() {
 		default:
 			s.completeParse(st)
 		}
-		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendEmpty(b, typ) })
+		s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return wire.AppendEmpty(b, typ) })
 	}
 }
 
@@ -263,7 +265,7 @@ func (s *session) respondToProxyHandledMessages() {
 // transaction status.
 func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	c := &s.cycle
-	st, err := c.ReceiveReady(msg, &s.serverConn.Statements)
+	st, err := c.ReceiveReady(msg, &s.held.Conn.Statements)
 	if err != nil {
 		return &connLostError{cause: err}
 	}
@@ -286,7 +288,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 		c.ReadyStatus = wire.Idle // the proxy has queued a COMMIT, after which the session will be idle
 	}
 	if s.canForwardReadyForQuery() {
-		s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+		s.front.Out.AppendServerBytes(s.held.Conn, offset, offset+len(msg))
 		c.readyForwarded = true
 	}
 	return nil
@@ -297,7 +299,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 func (s *session) canForwardReadyForQuery() bool {
 	c := &s.cycle
 	switch {
-	case !c.allClientResponsesReceived(), s.txn.IsDeferred(), s.settings.HasDeferred(), s.tokenState.IsTokenReportDue(), c.class.Signals:
+	case !c.allClientResponsesReceived(), s.txn.IsDeferred(), s.settings.HasDeferred(), s.token.Memory.IsTokenReportDue(), c.class.Signals:
 		return false
 	case c.ReadyStatus == wire.InTx && (c.class.Reset != route.ResetNone || clientsettings.MayReset(&c.class, s.defaultsUse) || s.checksMarkerInTxn()):
 		return false
@@ -316,7 +318,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	c := &s.cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
 		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // caused by the client's own messages
-			s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+			s.front.Out.AppendServerBytes(s.held.Conn, offset, offset+len(msg))
 			c.responseHeld = false
 			if err := s.flushToClient(); err != nil {
 				return err
@@ -333,13 +335,13 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return &connLostError{cause: errors.New("unexpected ErrorResponse")}
 	}
 	if st.Purpose == exchange.PurposeSetApplicationName { // SET application_name failed, for example because it was cancelled
-		s.serverConn.Unfit = true
+		s.held.Conn.Unfit = true
 		return nil
 	}
 	if st.SyncsSettings() {
 		serverErr := wire.DecodeError(msg)
-		if !s.onLeader {
-			s.srv.rejectedSettings.Record(s.serverConn, serverErr, s.srv.board.View().Nodes[s.serverConn.Node].Address, s.srv.log)
+		if !s.held.OnLeader {
+			s.srv.rejectedSettings.Record(s.held.Conn, serverErr, s.srv.board.View().Nodes[s.held.Conn.Node].Address, s.srv.log)
 		}
 		denied := serverErr.Code == sqlstate.InsufficientPrivilege
 		s.settingsDenied = s.settingsDenied || denied
@@ -347,7 +349,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return &settingsSyncError{serverErr}
 	}
 	s.restoreConnSettingsAfterRollback()
-	copyError := c.ReceiveError(msg, &s.serverConn.Statements)
+	copyError := c.ReceiveError(msg, &s.held.Conn.Statements)
 	if st.Action == exchange.ActionConsume && s.txn.ServerStatus() == wire.InTx && !c.repeatsStatement {
 		c.forwardParams = true // the error undoes the settings of the client's transaction
 	}
@@ -381,36 +383,36 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	c.failed = true
 	if st.Form == exchange.FormBlocked {
-		s.front.Out.AppendMessage(s.serverConn, blockedError(c.blocked).Append)
+		s.front.Out.AppendMessage(s.held.Conn, blockedError(c.blocked).Append)
 		return nil
 	}
 	if copyError != nil {
-		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, copyError...) })
+		s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return append(b, copyError...) })
 		return nil
 	}
 	if st.ErrorOverride != nil && (stmt != nil || string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName) {
 		if stmt != nil {
 			s.statements.Registry().Unregister(stmt)
 		}
-		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, st.ErrorOverride...) })
+		s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return append(b, st.ErrorOverride...) })
 		return nil
 	}
 	if isExplainOptionError(msg) {
-		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
+		s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
 		return nil
 	}
 	if stmt != nil && stmt.IsShared() && isStalePlanError(msg) {
 		s.statements.Registry().Unregister(stmt)
 	}
-	if stmt != nil && !stmt.Unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
-		s.serverConn.Unfit = true // a shared statement was deallocated on this connection
+	if stmt != nil && !stmt.Unnamed && s.held.Conn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
+		s.held.Conn.Unfit = true // a shared statement was deallocated on this connection
 	}
 	if stmt != nil && !stmt.Unnamed && c.ServerBytesLeft == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(stmt.Name)) {
 		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, stmt.Name, st.Name) })
-		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return append(b, msg...) })
+		s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return append(b, msg...) })
 		return nil
 	}
-	s.front.Out.AppendServerBytes(s.serverConn, offset, offset+len(msg))
+	s.front.Out.AppendServerBytes(s.held.Conn, offset, offset+len(msg))
 	return nil
 }
 
@@ -422,7 +424,7 @@ func isStalePlanError(msg []byte) bool {
 
 // skipToSync drops the messages that the server skips after an error.
 func (s *session) skipToSync() {
-	if !s.cycle.SkipToSync(&s.front.In, &s.serverConn.Statements) {
+	if !s.cycle.SkipToSync(&s.front.In, &s.held.Conn.Statements) {
 		s.cycle.responseHeld = false
 	}
 }
@@ -443,5 +445,5 @@ func (s *session) isFollowerRefusal(code string) bool {
 	if s.cycle.inReadOnlyBlock {
 		return code == sqlstate.ReadOnlyTransaction
 	}
-	return !s.onLeader && !s.readOnly && slices.Contains(followerRefusalCodes[:], code)
+	return !s.held.OnLeader && !s.readOnly && slices.Contains(followerRefusalCodes[:], code)
 }

@@ -220,7 +220,7 @@ func (s *session) recordShortcutQuery() {
 // updated.
 func (s *session) recordQuery(e *querystats.Entry, took time.Duration, onServer bool) *querystats.Entry {
 	e = s.loopState.counts.Queries.Record(e, took)
-	if s.policy.Advise {
+	if s.policy.Current.Advise {
 		e.DryRun++
 	}
 	switch {

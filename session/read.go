@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -96,7 +97,7 @@ func (s *session) acquireConnForRead(b *batch, r *routeDecision, t *readAttempts
 	case errors.Is(err, errLeaderChanged):
 		return false, nil
 	case err != nil:
-	case r.onLeader && (!s.recordLeaderEpoch(r.node) || s.epoch != epoch):
+	case r.onLeader && (!s.recordLeaderEpoch(r.node) || s.held.Epoch != epoch):
 		group.Release(conn)
 		return false, nil
 	default:
@@ -120,7 +121,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 		t.markNodeFailed(r.node)
 		return false, s.handleAcquireError(r.node, t.count, acquireErr)
 	case r.onLeader:
-		s.followerRead.RecordReturnToLeader()
+		s.token.FollowerRead.RecordReturnToLeader()
 		return true, s.checkForLostWrites() // the leader may have changed during the wait
 	}
 	if acquired = s.verifyReplayLSN(r); !acquired {
@@ -184,7 +185,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	default:
 		return false
 	}
-	s.front.Out.Reset(s.serverConn)
+	s.front.Out.Reset(s.held.Conn)
 	s.discardConn()
 	s.releaseServerWriteBuffer()
 	c.resetForRetry()
@@ -199,7 +200,7 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c := &s.cycle
 	s.loopState.counts.Replays[c.retrySQLState]++
 	conflict := isRecoveryConflict(c.retrySQLState)
-	s.front.Out.Reset(s.serverConn)
+	s.front.Out.Reset(s.held.Conn)
 	if c.ReadyStatus == wire.Idle && (!c.inReadOnlyBlock || c.InternalStatus == wire.Idle) {
 		s.releaseConn()
 	} else { // the batch left a transaction open
@@ -213,7 +214,7 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 		}
 	}
 	t.followerRefused = true
-	if isReadKind(c.class.Kind) {
+	if sqltext.IsRead(c.class.Kind) {
 		c.class.Kind = route.Write // the refusal suggests that the statement writes
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
@@ -35,7 +36,7 @@ const (
 // recordDryRun records where a batch would have run if dry-run mode were off. In that mode the
 // batch itself runs on the leader.
 func (s *session) recordDryRun(b *batch) {
-	inTxn := s.txn.IsOpen() || s.serverConn != nil
+	inTxn := s.txn.IsOpen() || s.held.Conn != nil
 	switch {
 	case !inTxn:
 		s.dryRunTxn = s.dryRunStartLocation(b)
@@ -44,7 +45,7 @@ func (s *session) recordDryRun(b *batch) {
 	}
 	onFollower := s.dryRunTxn != dryRunOnLeader
 	key := stats.AdviceKey{Database: s.connSpec.login.Database, Reason: b.class.Reason}
-	if !onFollower && isReadKind(b.class.Kind) {
+	if !onFollower && sqltext.IsRead(b.class.Kind) {
 		key.Why = s.dryRunLeaderOnlyReason()
 		if inTxn {
 			key.Why = placement.WhyConnectionHeld
@@ -53,7 +54,7 @@ func (s *session) recordDryRun(b *batch) {
 	a := s.loopState.counts.AdviceFor(key)
 	a.Count++
 	switch {
-	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && isReadKind(b.class.Kind)):
+	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && sqltext.IsRead(b.class.Kind)):
 		s.startSimulatedRead(a, b)
 	case onFollower:
 		a.Followers++
@@ -61,8 +62,8 @@ func (s *session) recordDryRun(b *batch) {
 			e.DryRunFollowers++
 		}
 	}
-	if onFollower && isReadKind(b.class.Kind) {
-		s.loopState.simulateRoundRobinRead(s.srv, s.tokenState.Token(), a, &s.cycle)
+	if onFollower && sqltext.IsRead(b.class.Kind) {
+		s.loopState.simulateRoundRobinRead(s.srv, s.token.Memory.Token(), a, &s.cycle)
 	}
 }
 
@@ -87,19 +88,19 @@ func (s *session) wouldStayOnFollower(class *route.Class) bool {
 	if s.dryRunTxn == dryRunOnFollower {
 		return txn.CanStayOnFollower(class)
 	}
-	return isReadKind(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
+	return sqltext.IsRead(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
 }
 
 // fetchesLSNAfterCommit reports whether the proxy queries the leader's LSN directly after each
 // commit. Dry-run mode always does so, because it needs the LSN to simulate the routing of later
 // reads.
 func (s *session) fetchesLSNAfterCommit() bool {
-	return s.policy.Delivery == placement.DeliverInline || s.policy.Advise
+	return s.policy.Current.Delivery == placement.DeliverInline || s.policy.Current.Advise
 }
 
 // dryRunLeaderOnlyReason returns why reads would run on the leader even without dry-run mode, or placement.WhyNotRouted.
 func (s *session) dryRunLeaderOnlyReason() placement.Why {
-	policy := *s.policy
+	policy := *s.policy.Current
 	policy.Advise = false
 	return readplan.LeaderOnly(&readplan.Read{Policy: &policy, NoCatalog: s.db.Catalog() == nil})
 }
@@ -128,14 +129,14 @@ func (s *session) startSimulatedRead(a *Advice, b *batch) {
 		sim = new(simulatedRead)
 	}
 	read := s.describeRead()
-	sim.cluster, sim.policy, sim.memory, sim.affinity = s.cluster, *s.policy, memory.New(), s.affinity
+	sim.cluster, sim.policy, sim.memory, sim.affinity = s.cluster, *s.policy.Current, memory.New(), s.affinity
 	sim.policy.Advise = false
-	sim.memory.ImportToken(s.srv.board.View(), s.tokenState.Token())
+	sim.memory.ImportToken(s.srv.board.View(), s.token.Memory.Token())
 	sim.advice, sim.queries, sim.owner = a, s.cycle.appendStatsEntries(sim.queries[:0]), s.loopState
 
 	read.Cluster, read.Policy, read.Memory, read.Affinity = &sim.cluster, &sim.policy, &sim.memory, &sim.affinity
 	read.Pools, read.FollowersOnly, read.Conflicted = nil, false, false
-	if isReadKind(b.class.Kind) {
+	if sqltext.IsRead(b.class.Kind) {
 		read.Tables, read.OneStatement = b.class.Footprint, true
 	}
 	sim.plan.Start(&read, topology.Now())

@@ -13,10 +13,7 @@ type clusterFacts struct {
 	catalogID uint64 // the catalog that was current just before the read was classified
 }
 
-func (c *clusterFacts) HasWriteLease(leader int) bool {
-	_, ok := c.srv.leaderEpochIfWritable(leader)
-	return ok
-}
+func (c *clusterFacts) HasWriteLease(leader int) bool { return c.srv.mayWriteTo(leader) }
 
 func (c *clusterFacts) IsTakingOver() bool { return c.srv.isTakeOverInProgress() }
 

@@ -50,7 +50,7 @@ func (s *session) avoidNodeUnlessLast(t *readAttempts, node int) {
 func (s *session) recreateFailedTxnOnFollower(b *batch) error {
 	s.settings.DeferMessages(s.revertReportedParams())
 	_, err := s.acquireFollowerConn(b)
-	if s.serverConn == nil {
+	if s.held.Conn == nil {
 		return err
 	}
 	return s.beginAndFailTxn(err)

@@ -6,6 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
+	"github.com/lsnproxy/lsnproxy/internal/token"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -19,7 +21,7 @@ import (
 // sharedConsistency is the knowledge about the leader's commits that all sessions share. It is safe for concurrent use.
 type sharedConsistency struct {
 	reads           readplan.Shared
-	leaderSnapshot  leaderSnapshotCache
+	tokens          token.Shared
 	isolationLevels isolationCache
 
 	// when awaitStreamForCheck last timed out, as topology.Instant
@@ -28,10 +30,10 @@ type sharedConsistency struct {
 
 // describeRead returns a read of any table by this session, under the current policy.
 func (s *session) describeRead() readplan.Read {
-	s.cluster = clusterFacts{s.srv, s.db, s.catalogID}
+	s.cluster = clusterFacts{s.srv, s.db, s.reuse.CatalogID}
 	return readplan.Read{
 		Shared: &s.srv.reads, Cluster: &s.cluster, Pools: (*sessionPools)(s), Options: s.srv.options().readOptions(),
-		Memory: &s.tokenState, Affinity: &s.affinity, Policy: s.policy,
+		Memory: &s.token.Memory, Affinity: &s.affinity, Policy: s.policy.Current,
 		MayWriteLater: s.txn.MayWriteLater(), FollowersOnly: s.readOnly, NoCatalog: s.db.Catalog() == nil, Conflicted: s.readConflicted,
 	}
 }
@@ -53,12 +55,12 @@ func (s *session) tablesRead(b *batch) route.Footprint {
 func (s *session) chooseNodeForAttempt(b *batch, t *readAttempts) (routeDecision, error) {
 	read := s.describeRead()
 	read.Acquires, read.Tried, read.Refused, read.Discarded = true, t.failedNodes, t.followerRefused, t.discarded
-	if b != nil && isReadKind(b.class.Kind) {
+	if b != nil && sqltext.IsRead(b.class.Kind) {
 		read.Tables, read.OneStatement = s.tablesRead(b), true
 	}
 	r, err := s.chooseNode(&read)
 	if err == nil {
-		s.tracksReads = readplan.IsMonotonic(s.policy, r.onLeader, r.why)
+		s.token.TracksReads = readplan.IsMonotonic(s.policy.Current, r.onLeader, r.why)
 	}
 	return r, err
 }
@@ -74,7 +76,7 @@ func (s *session) chooseNode(read *readplan.Read) (routeDecision, error) {
 	}
 	for {
 		v := s.srv.board.View()
-		if err := s.checkForLostWritesInView(v); err != nil { // the leader may have changed during a wait
+		if err := s.reportLostWrite(s.token.CheckForLoss(v)); err != nil { // the leader may have changed during a wait
 			return routeDecision{}, err
 		}
 		if d := s.plan.Next(v, topology.Now()); d.Action != readplan.Await {
@@ -90,7 +92,7 @@ func (s *session) chooseNode(read *readplan.Read) (routeDecision, error) {
 func (s *session) awaitPlan() {
 	switch w := s.plan.Wait(); w.Kind {
 	case readplan.ForLastAccess:
-		s.updateTokenWithPendingLSNs(max(1, w.Until))
+		s.token.Resolve(max(1, w.Until))
 	case readplan.ForFollower:
 		start := topology.Now()
 		if !s.waiter.ForPlan(w) {
@@ -107,14 +109,14 @@ func (s *session) applyDecision(v *topology.View, d *readplan.Decision) (r route
 	if d.FellBack {
 		s.loopState.counts.Fallbacks[d.Fallback][d.FallbackWhy]++
 	}
-	r = routeDecision{node: d.Node, why: d.Why, level: s.policy.Level, soleProxy: d.FromKnownCommits, requiredPos: d.Required, waited: d.Waited, view: v}
+	r = routeDecision{node: d.Node, why: d.Why, level: s.policy.Current.Level, soleProxy: d.FromKnownCommits, requiredPos: d.Required, waited: d.Waited, view: v}
 	switch d.Action {
 	case readplan.RunOnFollower:
 	case readplan.FailNoFollower:
 		err = errNoFollower
 	case readplan.FailForLevel:
 		err = &wire.Error{
-			Code: sqlstate.NoFollower, Message: "no follower can serve this read at level " + s.policy.Level.String(),
+			Code: sqlstate.NoFollower, Message: "no follower can serve this read at level " + s.policy.Current.Level.String(),
 			Detail: "Reason: " + d.Why.String() + ".",
 			Hint:   "Increase lsnproxy.wait, choose another lsnproxy.consistency, or set lsnproxy.fallback to leader.",
 		}
@@ -136,14 +138,14 @@ func (s *session) verifyReplayLSN(r *routeDecision) bool {
 	if s.srv.options().IgnorePositions {
 		return true
 	}
-	conn := s.serverConn
+	conn := s.held.Conn
 	timeline := s.srv.board.View().Nodes[conn.Node].Position.Timeline
 	if s.followerMayHaveRestarted() {
-		if !s.updateTokenWithPendingLSNs(wait.After(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
+		if !s.token.Resolve(wait.After(s.policy.Current.Budget())) || s.token.Memory.HasUnreportedLoss() {
 			s.releaseConn()
 			return false
 		}
-		r.requiredPos = lsn.Later(r.requiredPos, s.tokenState.Token())
+		r.requiredPos = lsn.Later(r.requiredPos, s.token.Memory.Token())
 	}
 	if s.isReplayConfirmed(r) {
 		return true
@@ -162,12 +164,12 @@ func (s *session) verifyReplayLSN(r *routeDecision) bool {
 }
 
 func (s *session) followerMayHaveRestarted() bool {
-	return s.tracksReads && readplan.MayHaveRestarted(s.srv.board.View(), describeConn(s.serverConn), &s.tokenState)
+	return s.token.TracksReads && readplan.MayHaveRestarted(s.srv.board.View(), describeConn(s.held.Conn), &s.token.Memory)
 }
 
 // isReplayConfirmed reports whether the follower of the held connection is known to have replayed what a read requires.
 func (s *session) isReplayConfirmed(r *routeDecision) bool {
-	return readplan.ConnHasReplayed(s.srv.board.View(), describeConn(s.serverConn), r.requiredPos)
+	return readplan.ConnHasReplayed(s.srv.board.View(), describeConn(s.held.Conn), r.requiredPos)
 }
 
 // queryReplayLSN queries the replay LSN on the held connection, leaving the current batch unsent.

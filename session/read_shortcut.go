@@ -79,7 +79,7 @@ func (s *session) Try() (done bool) {
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
 		s.settings.Syntax == sqltext.DefaultSyntax && s.settings.Dirty == "" && !s.settings.DefaultSerializable && !s.statements.UnnamedTooLong &&
-		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && s.txn == (txn.Txn{}) && s.unresolvedOnLostConn == nil
+		s.held.Pins == route.PinNone && !s.held.RecheckPins && !s.sentinelPending && s.txn == (txn.Txn{}) && s.held.UnresolvedOnLostConn == nil
 }
 
 // canContinueNormally reports whether the session can continue normally: no termination, hang-up,
@@ -97,7 +97,7 @@ func (s *session) cancelledOrHungUp() bool { return s.waiter.Cancelled || s.clie
 // statement for which a follower could be chosen without waiting.
 func (s *session) readShortcutRequest() bool {
 	s.front.TryRead()
-	s.policy, s.waiter.Cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
+	s.policy.Current, s.waiter.Cancelled, s.readConflicted, s.briefUse = s.policy.Session, false, false, false
 	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.chooseFollowerNoWait() {
 		s.shortcut = shortcutRead{}
 		return false
@@ -111,7 +111,7 @@ func (s *session) readShortcutRequest() bool {
 // or needs extra work such as a report to the client.
 func (s *session) chooseFollowerNoWait() bool {
 	v, now, sc := s.srv.board.View(), topology.Now(), &s.shortcut
-	if !s.tokenState.HasNothingToReport(v) {
+	if !s.token.Memory.HasNothingToReport(v) {
 		return false
 	}
 	read := s.describeRead()
@@ -123,10 +123,10 @@ func (s *session) chooseFollowerNoWait() bool {
 	}
 	sc.route, _ = s.applyDecision(v, &d)
 	sc.route.reason, sc.speculative = route.ReasonRead, d.Speculative
-	s.tracksReads = readplan.IsMonotonic(s.policy, false, d.Why)
+	s.token.TracksReads = readplan.IsMonotonic(s.policy.Current, false, d.Why)
 	// If the session is likely to use the leader next, leave the fast path: the general path
 	// fetches the follower's MVCC snapshot together with the read.
-	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast()
+	return !s.token.TracksReads || !s.token.FollowerRead.IsNextReadLikelyLast()
 }
 
 // tryAcquireConn acquires a connection to the chosen follower. It returns false if none is
@@ -137,7 +137,7 @@ func (s *session) tryAcquireConn() bool {
 	if c == nil {
 		return false
 	}
-	if s.mustReplaceConn(c) {
+	if s.reuse.MustReplace(c) {
 		g.Destroy(c)
 		return false
 	}
@@ -149,15 +149,11 @@ func (s *session) tryAcquireConn() bool {
 // sendShortcutRequest sends a fast-path read to the follower, if the session's connection needs no
 // setup first. It returns false if the read must continue on the general path, in a task.
 func (s *session) sendShortcutRequest() bool {
-	c, request := s.serverConn, &s.shortcut.request
-	if s.cancelledOrHungUp() || c.Settings != s.settings.Current || s.connNeedsReset(c) || s.mustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed(&s.shortcut.route) {
+	c, request := s.held.Conn, &s.shortcut.request
+	if s.cancelledOrHungUp() || c.Settings != s.settings.Current || s.reuse.NeedsReset(c) || s.reuse.MustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed(&s.shortcut.route) {
 		return false
 	}
-	s.recordSessionAsConnUser()
-	if request.class.UserCode {
-		c.RanUserCode = true
-		s.recordPlans(false)
-	}
+	s.reuse.RecordSimpleRead(request.class)
 	s.shortcut.stage, s.lastRoute = stageSent, s.shortcut.route
 	if sc := &s.shortcut; sc.speculative {
 		sc.stage, sc.followerPos = stageSpeculating, readplan.KnownReplayPosition(s.srv.board.View(), describeConn(c), sc.route.requiredPos)
@@ -176,7 +172,7 @@ func (s *session) expectShortcutResponse() bool {
 	if s.shortcut.stage != stageSent || len(s.cycle.Out) > 0 || s.cancelledOrHungUp() {
 		return false
 	}
-	s.serverConn.Net.Expect(s)
+	s.held.Conn.Net.Expect(s)
 	return true
 }
 
@@ -184,7 +180,7 @@ func (s *session) expectShortcutResponse() bool {
 // has arrived, it forwards the response and finishes the read. It returns false if the read must
 // continue on the general path, in a task.
 func (s *session) forwardShortcutResponse() bool {
-	c := s.serverConn
+	c := s.held.Conn
 	if s.cancelledOrHungUp() {
 		return false
 	}
@@ -218,14 +214,14 @@ func (s *session) finishShortcut() {
 	r := &s.shortcut.route
 	switch st := s.shortcut.request.stmt; {
 	case st == nil: // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
-		s.statements.Unnamed, s.serverConn.Statements.Unnamed = nil, 0
+		s.statements.Unnamed, s.held.Conn.Statements.Unnamed = nil, 0
 	case st.Unnamed:
-		s.statements.Unnamed, s.serverConn.Statements.Unnamed = st, st.ID
+		s.statements.Unnamed, s.held.Conn.Statements.Unnamed = st, st.ID
 	default:
 		s.traffic.Bound++
 	}
-	if s.tracksReads {
-		s.recordFollowerRead(r.node, topology.Now(), 0)
+	if s.token.TracksReads {
+		s.token.RecordFollowerRead(r.node, 0)
 	}
 	s.loopState.counts.Nodes[r.node].Reads[r.level][r.why]++
 	s.loopState.counts.ShortcutReads++

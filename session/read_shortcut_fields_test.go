@@ -18,8 +18,8 @@ import (
 func shortcutGuards(s *session) []any {
 	return []any{
 		&s.db, &s.config, &s.settings.Syntax, &s.settings.Dirty,
-		&s.settings.DefaultSerializable, &s.statements.UnnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.txn,
-		&s.unresolvedOnLostConn, &s.checkingTermination, &s.terminated,
+		&s.settings.DefaultSerializable, &s.statements.UnnamedTooLong, &s.held.Pins, &s.held.RecheckPins, &s.sentinelPending, &s.txn,
+		&s.held.UnresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}
 }
 
@@ -29,21 +29,21 @@ func shortcutNonGuards(s *session) map[string][]any {
 		"tested by Try before the guards": {&s.ended, &s.waiter.Task, &s.requestState},
 		"fixed after login": {
 			&s.srv, &s.loopState, &s.loop, &s.client, &s.connectedAt, &s.id, &s.authenticated, &s.loggedIn,
-			&s.pid, &s.cancelKey, &s.readOnlyEndpoint, &s.proxied, &s.user, &s.startupVariables, &s.shouldStopWaiting,
+			&s.pid, &s.cancelKey, &s.readOnlyEndpoint, &s.proxied, &s.user, &s.policy.Startup, &s.shouldStopWaiting,
 		},
-		"changed by a reload, which the guard on the configuration detects": {&s.poolMode, &s.basePolicy},
+		"changed by a reload, which the guard on the configuration detects": {&s.poolMode, &s.policy.Base},
 		"used or updated by the shortcut as by a task": {
-			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
-			&s.tracksReads, &s.affinity, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
-			&s.home, &s.homeGroup, &s.settings.Current, &s.statements, &s.excessBytes, &s.traffic,
+			&s.connSpec, &s.readOnly, &s.policy.Current, &s.policy.Session, &s.token.Memory, &s.token.FollowerRead, &s.readConflicted,
+			&s.token.TracksReads, &s.affinity, &s.held.Conn, &s.held.Group, &s.held.OnLeader, &s.briefUse,
+			&s.home.conn, &s.home.group, &s.settings.Current, &s.statements, &s.excessBytes, &s.traffic,
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.waiter.Cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
-			&s.settings.InTxn, &s.epoch, &s.unresolved, &s.portalPurposes, &s.dryRunTxn,
+			&s.settings.InTxn, &s.held.Epoch, &s.held.Unresolved, &s.portalPurposes, &s.dryRunTxn,
 		},
 		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
-			&s.sequenceClaim, &s.ddlCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
+			&s.held.SequenceClaim, &s.held.DDLCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
 		},
 	}
 }

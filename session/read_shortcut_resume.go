@@ -14,7 +14,7 @@ func (s *session) resumeShortcut() error {
 		err := s.flushToClient()
 		s.servingRequest = false
 		return err
-	case s.serverConn == nil:
+	case s.held.Conn == nil:
 		s.shortcut.acquireErr = s.acquireForShortcut()
 		if s.shortcut.acquireErr == nil && s.sendShortcutRequest() {
 			return nil
@@ -65,7 +65,7 @@ func (s *session) relayResponseToSentRead() error {
 	unsent, buf := s.cycle.Out, s.serverOutBuf
 	s.cycle.Out, s.serverOutBuf = nil, nil
 	s.ensureServerWriteBuffer()
-	s.queueUnsentMessages(s.serverConn, nil) // called only to record which responses to expect; the queued bytes are dropped
+	s.queueUnsentMessages(s.held.Conn, nil) // called only to record which responses to expect; the queued bytes are dropped
 	s.releaseServerWriteBuffer()
 	s.cycle.Out, s.serverOutBuf = unsent, buf
 	if err := s.scanServerMessages(); err != nil {

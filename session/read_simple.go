@@ -43,7 +43,7 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 
 func (s *session) matchSimpleMessages(r *simpleRead) bool {
 	catalog := s.db.Catalog()
-	s.catalogID = catalog.ID()
+	s.reuse.CatalogID = catalog.ID()
 	typ, body, rest := cutMessage(s.front.In.Bytes())
 	switch {
 	case catalog == nil || len(body) == 0:

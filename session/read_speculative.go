@@ -58,13 +58,13 @@ const discardResponseTimeout = 50 * time.Millisecond
 // discards the connection.
 func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
 	if len(s.cycle.Out) > 0 || !s.discardResponse(wait.After(discardResponseTimeout)) {
-		s.cancelInBackground(s.serverConn)
+		s.cancelInBackground(s.held.Conn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 		return
 	}
 	if st == nil || st.Unnamed {
-		s.serverConn.Statements.Unnamed = backend.Unknown
+		s.held.Conn.Statements.Unnamed = backend.Unknown
 	}
 	s.releaseConn()
 }
@@ -72,7 +72,7 @@ func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
 // discardResponse skips messages up to ReadyForQuery, and reports whether the server is then idle
 // and has reported no parameter change.
 func (s *session) discardResponse(deadline topology.Instant) bool {
-	in, server := &s.serverConn.In, s.serverConn.Net
+	in, server := &s.held.Conn.In, s.held.Conn.Net
 	for skip := 0; ; {
 		n := min(skip, in.Len())
 		in.Consume(n)

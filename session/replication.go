@@ -54,9 +54,9 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	if err != nil {
 		return err
 	}
-	s.serverConn, s.dedicatedTask, s.onLeader = conn, true, true // so that a cancel request or a leader change can find this connection
+	s.held.Conn, s.dedicatedTask, s.held.OnLeader = conn, true, true // so that a cancel request or a leader change can find this connection
 	defer func() {
-		s.serverConn = nil
+		s.held.Conn = nil
 		conn.Close()
 	}()
 	if err := srv.registerSession(s, srv.options().policyFor(startup.Database, startup.User), startup.Version >= wire.Version32); err != nil {

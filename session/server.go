@@ -17,12 +17,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/handshake"
-	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
+	"github.com/lsnproxy/lsnproxy/internal/token"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
@@ -198,6 +198,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.mu.lastPID = randomSeed() // random, to avoid the IDs of clients handed over from another process
 	s.watchForReplacedServers()
 	s.startWALStream()
+	s.tokens = token.Shared{Board: board, Watcher: watch, Acked: &s.reads.Acked, Counters: &s.counters}
 	s.cluster = wait.Cluster{Board: board, Watcher: watch, Stream: s.stream}
 	s.catalogs = definitions.New(s.ctx, definitions.Options{
 		Board: board, Watch: watch, Stream: s.stream, OnTemplateStatus: p.SetTemplate, Log: s.log,
@@ -269,11 +270,11 @@ func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 // to.
 func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	x := &session{srv: s, loopState: ls, loop: ls.loop, client: client}
-	x.waiter.Cluster = &s.cluster
+	x.waiter.Cluster, x.held.Counters = &s.cluster, &s.counters
 	x.connSpec = emptyConnSpec
 	policy := &s.options().Policy
-	x.policy, x.basePolicy, x.sessionPolicy, x.tracksReads = policy, policy, policy, true
-	x.tokenState, x.followerRead = memory.New(), memory.NewFollowerRead()
+	x.policy.Current, x.policy.Base, x.policy.Session = policy, policy, policy
+	x.token = token.New(&s.tokens, (*tokenSession)(x))
 	x.traffic = ls.counts.TrafficFor("")
 	x.connectedAt = time.Now()
 	client.OnHangUp(x.handleClientHangUp)

@@ -3,8 +3,6 @@ package session
 import (
 	"slices"
 
-	"github.com/lsnproxy/lsnproxy/internal/placement"
-	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
@@ -51,31 +49,7 @@ func (s *session) applyConfig(o *activeConfig) {
 	s.readOnly = p.ReadOnly
 	s.poolMode = p.Mode
 	if s.poolMode != ModeSession {
-		s.setPinReasons(s.pins &^ route.PinMode) // the connection is released after the next statement
+		s.held.SetPins(s.held.Pins &^ route.PinMode) // the connection is released after the next statement
 	}
-	var set []variable.Assignment
-	for _, name := range variable.Names {
-		if value, ok := s.settings.Current.Values[variable.Prefix+name]; ok {
-			set = append(set, variable.Assignment{Name: name, Value: value})
-		}
-	}
-	s.basePolicy = overridePolicy(s.srv.internReadPolicy(o, p), s.startupVariables, s.basePolicy)
-	s.sessionPolicy = overridePolicy(s.basePolicy, set, s.sessionPolicy)
-}
-
-// overridePolicy returns the base policy with the session's overrides applied. If the result needs
-// a staleness limit and the base policy no longer has one, the limit of the previous policy is
-// kept.
-func overridePolicy(base *placement.Policy, overrides []variable.Assignment, previous *placement.Policy) *placement.Policy {
-	p := *base
-	for _, override := range overrides {
-		p, _ = variable.Apply(p, *base, override.Name, override.Value) // the value was validated when it was set
-	}
-	if p.Unbounded() {
-		p.MaxAge, p.MaxBytes = previous.MaxAge, previous.MaxBytes
-	}
-	if p == *base {
-		return base
-	}
-	return &p
+	s.policy.Reconfigure(s.srv.internReadPolicy(o, p), s.settings.Current.Values)
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
-	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -135,7 +134,7 @@ func (s *Server) forEachSession(f func(*session)) {
 
 // clearWALPositions discards what the session knows about the WAL of the previous cluster.
 func (s *session) clearWALPositions() {
-	s.tokenState, s.followerRead = memory.New(), memory.NewFollowerRead()
+	s.token.Clear()
 	s.lastRoute = routeDecision{}
 }
 
@@ -155,7 +154,7 @@ func (s *Server) finishCutoverLocked() {
 	s.reads.Acked.RecordExternalCommits(now)
 	s.forEachSession(func(x *session) {
 		if x.db != nil && !x.dedicatedTask {
-			x.tokenState.RecordRead(leader, 0, now)
+			x.token.Memory.RecordRead(leader, 0, now)
 		}
 	})
 }

@@ -313,7 +313,7 @@ func (s *Server) Kill(database string) {
 	s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
 			// The last condition excludes admin console sessions.
-			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.serverConn == nil) {
+			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.held.Conn == nil) {
 				x.terminate()
 			}
 		}
@@ -341,7 +341,7 @@ func (s *Server) KillClient(id uint64) bool {
 func (s *Server) Outdated(database string) int {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
-			if x.inDatabase(database) && x.group != nil && x.serverConn != nil && x.group.Outdated(x.serverConn) {
+			if x.inDatabase(database) && x.held.Group != nil && x.held.Conn != nil && x.held.Group.Outdated(x.held.Conn) {
 				n++
 			}
 		}
@@ -354,7 +354,7 @@ func (s *Server) Outdated(database string) int {
 func (s *Server) countBusySessions(database string) int {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
-			if x.inDatabase(database) && !x.dedicatedTask && (x.serverConn != nil || x.servingRequest && !x.atBarrier) {
+			if x.inDatabase(database) && !x.dedicatedTask && (x.held.Conn != nil || x.servingRequest && !x.atBarrier) {
 				n++
 			}
 		}

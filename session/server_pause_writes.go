@@ -40,7 +40,7 @@ func (s *Server) Writers() int {
 }
 
 func (s *session) hasTxnOnLeader() bool {
-	return s.serverConn != nil && s.onLeader && s.txn.IsOnServer()
+	return s.held.Conn != nil && s.held.OnLeader && s.txn.IsOnServer()
 }
 
 // waitIfWritesPaused waits until writes are not paused, and marks the request as one that may write.
@@ -52,7 +52,7 @@ func (s *session) waitIfWritesPaused() error {
 		// Also wait for a pause of the whole database that begins in the meantime, because such a
 		// pause can complete while this session is blocked here.
 		err := s.waitWhileBlocked(true, func() bool {
-			return barrier.writesPaused.Load() || barrier.blocksRequest(s.connSpec.login.Database, s.serverConn == nil)
+			return barrier.writesPaused.Load() || barrier.blocksRequest(s.connSpec.login.Database, s.held.Conn == nil)
 		})
 		if err != nil {
 			return err

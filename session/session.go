@@ -8,10 +8,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
+	"github.com/lsnproxy/lsnproxy/internal/held"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/token"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -36,17 +41,28 @@ type session struct {
 	id          uint64 // unique within the Server
 
 	// Each embedded struct is declared in the file that implements its subject.
-	clientIdentity   // login.go: the client's identity
-	consistencyState // session_token.go: the read policy and the token
-	heldConn         // conn_acquire.go: the held server connection
-	endState         // cancel_hangup.go: signs that the session is about to end
-	trafficState     // stats_traffic.go: traffic statistics
+	clientIdentity // login.go: the client's identity
+	endState       // cancel_hangup.go: signs that the session is about to end
+	trafficState   // stats_traffic.go: traffic statistics
 
 	settings       clientsettings.State
 	serverTimeouts serverTimeouts
+	held           held.State
+	home           homeConn
+	config         *activeConfig // the configuration that the session currently uses
+	policy         variable.Policies
+	token          token.Tracker
+	affinity       readplan.Affinity
 	txn            txn.Txn
 	statements     prepared.Set
 	portalPurposes map[string]portalPurpose // the portals whose rows the proxy replaces, by name
+
+	queuedForLeader   int32 // index of the leader node while the session waits for a connection to it; otherwise noNode
+	sentinelPending   bool
+	readConflicted    bool // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
+	briefUse          bool // the next connection that the session acquires will be released after one response
+	defaultsUse       setting.DefaultsUse
+	shouldStopWaiting func() bool // reports whether to stop waiting for a pooled connection
 
 	runState
 	*requestState               // session_request_state.go: nil while the client is idle
@@ -91,8 +107,8 @@ func (s *session) Run(t *reactor.Task) {
 		return
 	}
 	s.client.OnReady(nil)
-	if s.serverConn != nil {
-		s.serverConn.Net.OnReady(nil)
+	if s.held.Conn != nil {
+		s.held.Conn.Net.OnReady(nil)
 	}
 	s.waiter.Task = t
 	s.acquireRequestState()
@@ -130,12 +146,12 @@ func (s *session) serveUntilIdle() error {
 		if s.terminated {
 			return errTerminated
 		}
-		if s.serverConn != nil && s.serverConn.Net.Readable() {
+		if s.held.Conn != nil && s.held.Conn.Net.Readable() {
 			if err := s.handleIdleServerInput(); err != nil {
 				return err
 			}
 		}
-		if s.unresolved != nil && !s.txn.IsOpen() && s.serverConn != nil {
+		if s.held.Unresolved != nil && !s.txn.IsOpen() && s.held.Conn != nil {
 			if err := s.updateStateAfterCatalogReload(); err != nil {
 				return err
 			}
@@ -145,7 +161,7 @@ func (s *session) serveUntilIdle() error {
 			return nil
 		}
 		s.waiter.Cancelled = false
-		if s.unresolvedOnLostConn != nil {
+		if s.held.UnresolvedOnLostConn != nil {
 			if err := s.checkForLostSessionState(); err != nil {
 				return err
 			}
@@ -164,8 +180,8 @@ func (s *session) serveUntilIdle() error {
 func (s *session) enterIdleState() {
 	s.idleSince = s.loop.Clock()
 	s.front.ReleaseInput()
-	if s.serverConn != nil {
-		s.serverConn.Net.OnReady(s)
+	if s.held.Conn != nil {
+		s.held.Conn.Net.OnReady(s)
 	}
 	s.client.OnReady(s)
 }
@@ -192,11 +208,11 @@ func (s *session) close(err error) {
 		fatal.Severity = "FATAL"
 		_, _ = s.client.TryWrite(fatal.Append(nil))
 	}
-	if s.serverConn != nil {
-		s.serverConn.Net.OnReady(nil)
+	if s.held.Conn != nil {
+		s.held.Conn.Net.OnReady(nil)
 		s.discardConn()
 	}
-	s.setPinReasons(route.PinNone)
+	s.held.SetPins(route.PinNone)
 	s.releaseAssignedBackend()
 	s.client.OnReady(nil)
 	_ = s.client.Close()
@@ -213,7 +229,7 @@ func (s *session) close(err error) {
 
 // setServerConn makes c the session's server connection until releaseConn or discardConn is called.
 func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
-	s.serverConn, s.group, s.onLeader, s.closeCause = c, g, leader, nil
+	s.held.Conn, s.held.Group, s.held.OnLeader, s.closeCause = c, g, leader, nil
 	s.heldSince = s.loop.Clock()
 	if !c.In.Attached() {
 		c.In.Attach(s.loop.Borrow())
@@ -225,9 +241,9 @@ func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
 // apply the session's settings were never sent, or if it has statements under the client's names,
 // which would conflict with another client's.
 func (s *session) releaseConn() {
-	c, g := s.serverConn, s.group
-	s.serverConn, s.group = nil, nil   // new cancel requests no longer reach the connection
-	closed := s.awaitCancelRequests(c) // one in flight must not hit the next session's query
+	c, g := s.held.Conn, s.held.Group
+	s.held.Conn, s.held.Group = nil, nil // new cancel requests no longer reach the connection
+	closed := s.awaitCancelRequests(c)   // one in flight must not hit the next session's query
 	s.settings.RecordUnqueried(c)
 	s.forgetExportedSnapshots()
 	// if the commands that apply the session's settings were never sent, c.Settings does not match
@@ -246,8 +262,8 @@ func (s *session) releaseConn() {
 // discardConn closes the held connection, because its state is unknown or unfit for other sessions.
 // Even an idle backend can be slow to exit, because it drops its temporary tables first.
 func (s *session) discardConn() {
-	c, g, cancelAfter := s.serverConn, s.group, s.abandonedCancelDelay()
-	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
+	c, g, cancelAfter := s.held.Conn, s.held.Group, s.abandonedCancelDelay()
+	s.held.Conn, s.held.Group, s.pendingSettings = nil, nil, nil
 	s.clearUnclassifiedStatements()
 	s.forgetExportedSnapshots()
 	s.front.Out.Detach(c)
@@ -261,8 +277,8 @@ func (s *session) discardConn() {
 func (s *session) handleIdleServerInput() error {
 	s.cycle.reset()
 	var err error
-	for err == nil && (s.serverConn.Net.Readable() || s.cycle.ServerBytesLeft > 0) { // a partly forwarded message must be completed first
-		if !s.serverConn.Net.Readable() {
+	for err == nil && (s.held.Conn.Net.Readable() || s.cycle.ServerBytesLeft > 0) { // a partly forwarded message must be completed first
+		if !s.held.Conn.Net.Readable() {
 			if err = s.awaitIO(); err != nil {
 				return err
 			}
@@ -286,8 +302,8 @@ func (s *session) handleIdleServerInput() error {
 // request.
 func (s *session) handleIdleConnLoss(lost *connLostError) error {
 	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
-	if s.onLeader && s.txn.IsOnServer() {
-		s.recordRead(s.serverConn.Node) // a transaction's reads on the leader are otherwise recorded when it ends
+	if s.held.OnLeader && s.txn.IsOnServer() {
+		s.recordRead() // a transaction's reads on the leader are otherwise recorded when it ends
 	}
 	hadState := s.discardLostConn()
 	if err := s.flushToClient(); err != nil {

@@ -41,9 +41,9 @@ func (s *session) abortAfterPanic() {
 	}
 	s.client.OnReady(nil)
 	_ = s.client.Close()
-	if s.serverConn != nil {
-		s.serverConn.Net.OnReady(nil)
-		_ = s.serverConn.Net.Close()
+	if s.held.Conn != nil {
+		s.held.Conn.Net.OnReady(nil)
+		_ = s.held.Conn.Net.Close()
 	}
 	if s.waiter.Task != nil { // the waiting task ends the session when it finds the sockets closed
 		s.terminated, s.waiter.Cancelled = true, true
@@ -61,7 +61,7 @@ func (s *session) atMessageBoundary() bool {
 	case s.requestState == nil:
 		return true
 	case s.dedicatedTask: // replication and console sessions write directly, so midMessage is not maintained
-		return s.waiter.Task == nil && s.serverConn == nil
+		return s.waiter.Task == nil && s.held.Conn == nil
 	case s.onShortcut():
 		return !s.front.Out.HasCopy() // it holds any part of the response that did not fit in the socket
 	}

@@ -5,14 +5,15 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/reuse"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
-	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // requestState holds the state that only an active session needs. The session takes one from its
 // loop's free list at the first byte of a request, and returns it when the client is idle outside a
 // transaction. Most clients are idle, and this halves their memory.
 type requestState struct {
+	reuse        reuse.Guard
 	front        frontend.Conn
 	serverOutBuf []byte
 	requestTimes
@@ -24,18 +25,14 @@ type requestState struct {
 	cycle     cycle
 	// commands that give the connection the session's settings, to be sent before the next batch
 	pendingSettings *setting.Change
-	settingsDenied  bool   // a server has denied the session's settings during this batch
-	catalogID       uint64 // ID of the catalog snapshot that was current just before the read was classified
-	mayWrite        bool   // the request may write, and has passed the check for paused writes
-	hasExported     bool   // the session has entries in its database's exportedSnapshots
-	requestWasSplit bool   // the client has a response to an earlier part of its current request
+	settingsDenied  bool // a server has denied the session's settings during this batch
+	mayWrite        bool // the request may write, and has passed the check for paused writes
+	hasExported     bool // the session has entries in its database's exportedSnapshots
+	requestWasSplit bool // the client has a response to an earlier part of its current request
 	// the current transaction may have changed client_min_messages (write_sync_commit.go)
 	txnMaySuppressWarnings bool
-	// ackAfter is the time until which a commit's acknowledgement may be delayed, so that other
-	// proxies can notice that this proxy is running. It is 0 if no delay is needed.
-	ackAfter   topology.Instant
-	txnStart   time.Duration // loop clock time at which the current transaction began
-	closeCause error         // why the proxy closed the held connection
+	txnStart               time.Duration // loop clock time at which the current transaction began
+	closeCause             error         // why the proxy closed the held connection
 
 	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
 	capture *capturedResponse // if not nil, the response is written here instead of to the client
@@ -61,6 +58,13 @@ func (s *session) acquireRequestState() {
 // connectRequestState gives each part of the requestState the parts of the session that it works with.
 func (s *session) connectRequestState() {
 	s.front.Deps = frontend.Deps{Net: s.client, Loop: s.loop, Traffic: s.traffic, Statements: &s.statements, Waiter: &s.waiter}
+	if s.db == nil { // the client is logging in
+		return
+	}
+	s.reuse.Deps = reuse.Deps{
+		ID: s.id, DB: s.db.Database, CustomReads: &s.db.customReads, UsesCurrval: &s.user.usesCurrval,
+		Held: &s.held, Settings: &s.settings, Txn: &s.txn,
+	}
 }
 
 // releaseRequestStateIfIdle clears the session's per-request state and returns it to the event
@@ -72,7 +76,7 @@ func (s *session) releaseRequestStateIfIdle() {
 	}
 	rs.front.Out.Shrink()
 	rs.cycle.releaseBuffers(s.loopState)
-	if !s.ended && (s.serverConn != nil || s.txn.IsOpen() || s.settings.HasDeferred() || rs.hasPendingData()) {
+	if !s.ended && (s.held.Conn != nil || s.txn.IsOpen() || s.settings.HasDeferred() || rs.hasPendingData()) {
 		return
 	}
 	*rs = requestState{front: frontend.Conn{Out: rs.front.Out.Emptied()}}

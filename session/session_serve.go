@@ -4,6 +4,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -21,7 +22,7 @@ func (s *session) serveNextBatch() error {
 	s.cycle.reset()
 	defer s.cleanUpAfterBatch()
 	if !s.onShortcut() {
-		s.catalogID = s.db.Catalog().ID()
+		s.reuse.CatalogID = s.db.Catalog().ID()
 	}
 	b, err := s.readBatch()
 	if err != nil {
@@ -52,7 +53,7 @@ func (s *session) serveNextBatch() error {
 	} else {
 		s.cancelAbandonedQuery(err)
 	}
-	if err == nil && s.pins != route.PinNone && s.serverConn == nil { // whatever closed the connection, its state is gone
+	if err == nil && s.held.Pins != route.PinNone && s.held.Conn == nil { // whatever closed the connection, its state is gone
 		err = errSessionStateLost
 	}
 	s.countFinishedRequest()
@@ -65,7 +66,7 @@ func (s *session) serveNextBatch() error {
 // switches the session to the current configuration.
 func (s *session) awaitResumeAndApplyConfig() error {
 	s.startRequestTimer()
-	err := s.waitIfPaused(s.connSpec.login.Database, s.serverConn == nil && (!s.txn.IsOpen() || s.txn.IsDeferred()))
+	err := s.waitIfPaused(s.connSpec.login.Database, s.held.Conn == nil && (!s.txn.IsOpen() || s.txn.IsDeferred()))
 	s.lastInputAt = s.loop.Clock()
 	if o := s.srv.options(); o != s.config && !s.txn.IsOpen() {
 		s.applyConfig(o)
@@ -83,7 +84,7 @@ func (s *session) failBatch(e *wire.Error) error {
 	if err := s.sendErrorAndReadyForQuery(e); err != nil {
 		return err
 	}
-	if s.serverConn != nil && !s.txn.IsOpen() && s.pins == route.PinNone {
+	if s.held.Conn != nil && !s.txn.IsOpen() && s.held.Pins == route.PinNone {
 		s.releaseConn()
 	}
 	return nil
@@ -108,7 +109,7 @@ func (s *session) dispatchBatch(b *batch) error {
 		return errTransactionBlock
 	}
 	endsTxn := b.class.Kind == route.Commit || b.class.Kind == route.Rollback
-	if s.serverConn == nil && !s.txn.IsLost() && !(s.txn.IsDeferred() && endsTxn) {
+	if s.held.Conn == nil && !s.txn.IsLost() && !(s.txn.IsDeferred() && endsTxn) {
 		if err := s.checkForLostWrites(); err != nil {
 			return err
 		}
@@ -140,16 +141,16 @@ func (s *session) dispatchBatch(b *batch) error {
 	} else if deferred, err := s.deferBegin(b); deferred {
 		return err
 	}
-	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || s.startsWithLongMessage(b, wire.Query)) && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txn.Status() == wire.Failed {
+	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || s.startsWithLongMessage(b, wire.Query)) && s.held.Conn != nil && !s.held.OnLeader && !s.readOnly && s.txn.Status() == wire.Failed {
 		if err := s.moveFailedTxnToLeader(b); err != nil {
 			return s.finishBatch(b, err)
 		}
 	}
-	if s.policy.Advise && s.cycle.hasExecute && b.shownVariables == nil {
+	if s.policy.Current.Advise && s.cycle.hasExecute && b.shownVariables == nil {
 		s.recordDryRun(b)
 	}
 	switch {
-	case s.serverConn != nil:
+	case s.held.Conn != nil:
 		return s.serveOnHeldConn(b)
 	case s.needsNoServer(b):
 		return s.respondWithoutServer()
@@ -179,7 +180,7 @@ func (s *session) onlyPreparesOrDescribes(b *batch) bool {
 
 // mayRunOnFollower reports whether a follower may serve the batch.
 func (s *session) mayRunOnFollower(b *batch) bool {
-	return !b.mixesProtocols && !s.settings.DefaultSerializable && !s.settings.WouldExceedLimit(&b.class) && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.settings.HasAll(b.class.Reads)) ||
+	return !b.mixesProtocols && !s.settings.DefaultSerializable && !s.settings.WouldExceedLimit(&b.class) && (sqltext.IsRead(b.class.Kind) && (b.class.Reads == "" || s.settings.HasAll(b.class.Reads)) ||
 		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
 }
 
@@ -214,14 +215,14 @@ var errPinnedToFollower = &wire.Error{
 // serveOnHeldConn runs a batch on the connection that the session already holds, because of an open
 // transaction or session state such as LISTEN.
 func (s *session) serveOnHeldConn(b *batch) error {
-	s.serverConn.Net.OnReady(nil)
-	if s.onLeader {
+	s.held.Conn.Net.OnReady(nil)
+	if s.held.OnLeader {
 		if err := s.waitIfBatchMayWriteDuringPause(b); err != nil {
 			return err
 		}
 	}
-	if !s.onLeader && !s.readOnly {
-		if !s.txn.IsOpen() && s.pins != route.PinNone {
+	if !s.held.OnLeader && !s.readOnly {
+		if !s.txn.IsOpen() && s.held.Pins != route.PinNone {
 			return errPinnedToFollower
 		}
 		if !b.complete && !b.endsWithFlush {
@@ -233,12 +234,12 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	partial := s.mayEndWithProxySync(b)
 	b.complete = b.complete || partial
 	var onFollower followerBatch
-	if !s.onLeader {
+	if !s.held.OnLeader {
 		entry, err := s.moveTxnIfNeeded(b)
 		if err != nil {
 			return s.finishBatch(b, err)
 		}
-		if partial = partial && !s.onLeader; s.onLeader {
+		if partial = partial && !s.held.OnLeader; s.held.OnLeader {
 			b.complete = !b.endsWithFlush && b.complete
 		} else {
 			s.linkMessagesToPortals(b)
@@ -247,14 +248,14 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	}
 	s.cycle.EndsWithProxySync, s.cycle.forwardParams, s.cycle.AwaitingSync = partial, partial, !b.complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
-	if !s.txn.IsOpen() && (s.onLeader || s.readOnly) {
+	if !s.txn.IsOpen() && (s.held.OnLeader || s.readOnly) {
 		if err := s.syncSettingsOnHeldConn(b); err != nil {
 			return s.finishBatch(b, err)
 		}
 	}
 	s.countStatements(b, placement.WhyConnectionHeld)
-	if s.onLeader && b.class.Kind == route.Write && s.countsAsWrite(b) {
-		s.loopState.counts.Nodes[s.serverConn.Node].Writes++
+	if s.held.OnLeader && b.class.Kind == route.Write && s.countsAsWrite(b) {
+		s.loopState.counts.Nodes[s.held.Conn.Node].Writes++
 	}
 	err := s.finishBatch(b, s.runBatch(b, false))
 	if err == nil {
@@ -273,17 +274,17 @@ func (s *session) serveOnHeldConn(b *batch) error {
 // Sync of its own, so that it can set up or change the connection before the next messages. A Sync has
 // no effect in a transaction block. But it would commit statements that follow the end of the block.
 func (s *session) mayEndWithProxySync(b *batch) bool {
-	if !b.endsWithFlush || s.onLeader && b.class.Multi && b.class.MayEndTransaction() {
+	if !b.endsWithFlush || s.held.OnLeader && b.class.Multi && b.class.MayEndTransaction() {
 		return false
 	}
-	return s.txn.Status() == wire.Failed || s.txn.Status() == wire.InTx && (!s.onLeader && !s.readOnly || s.briefUse)
+	return s.txn.Status() == wire.Failed || s.txn.Status() == wire.InTx && (!s.held.OnLeader && !s.readOnly || s.briefUse)
 }
 
 // recordRoute records, for SHOW lsnproxy.node, that a batch runs on the session's current server
 // connection. It is used for batches that did not go through read routing.
 func (s *session) recordRoute(b *batch, why placement.Why) {
 	if b.shownVariables == nil {
-		s.lastRoute = routeDecision{node: s.serverConn.Node, onLeader: s.onLeader, why: why, reason: b.class.Reason, cause: b.cause, level: s.policy.Level, view: s.srv.board.View()}
+		s.lastRoute = routeDecision{node: s.held.Conn.Node, onLeader: s.held.OnLeader, why: why, reason: b.class.Reason, cause: b.cause, level: s.policy.Current.Level, view: s.srv.board.View()}
 	}
 }
 
@@ -294,7 +295,7 @@ func (s *session) serveWrite(b *batch) error {
 	if err := s.waitIfBatchMayWriteDuringPause(b); err != nil {
 		return err
 	}
-	s.tracksReads = true
+	s.token.TracksReads = true
 	beginsTxn := b.class.Kind == route.Begin
 	for attempt := 1; ; attempt++ {
 		node, err := s.acquireLeaderConnForBatch(b)
@@ -309,7 +310,7 @@ func (s *session) serveWrite(b *batch) error {
 			}
 			err = s.runBatch(b, beginsTxn)
 		}
-		lost := beginsTxn && s.serverConn != nil && s.cycle.responseHeld && isRecoverableConnLoss(err)
+		lost := beginsTxn && s.held.Conn != nil && s.cycle.responseHeld && isRecoverableConnLoss(err)
 		// resetting the connection failed because of another session's state, so this attempt does
 		// not count
 		if isSettingsSyncError(err) && s.cycle.resetsConn {
@@ -318,7 +319,7 @@ func (s *session) serveWrite(b *batch) error {
 		if !isSettingsSyncError(err) && !lost || s.waiter.Cancelled || attempt == maxLeaderAttempts {
 			return s.finishBatch(b, err)
 		}
-		s.front.Out.Reset(s.serverConn)
+		s.front.Out.Reset(s.held.Conn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 		s.cycle.resetsConn = false
@@ -338,7 +339,7 @@ func (s *session) acquireLeaderConnForBatch(b *batch) (node int, err error) {
 		return s.acquireFollowerConn(b)
 	}
 	for {
-		epoch, err := s.ensureCommitsVisibleOnLeader(&b.class)
+		epoch, err := s.token.AwaitLeader(&b.class)
 		if err != nil {
 			return noNode, err
 		}
@@ -346,11 +347,11 @@ func (s *session) acquireLeaderConnForBatch(b *batch) (node int, err error) {
 		if err != nil {
 			return node, err
 		}
-		if s.epoch != epoch { // the leader changed during the wait
+		if s.held.Epoch != epoch { // the leader changed during the wait
 			group.Release(conn)
 			continue
 		}
-		s.followerRead.RecordReturnToLeader()
+		s.token.FollowerRead.RecordReturnToLeader()
 		s.setServerConn(conn, group, true)
 		return node, s.syncSettings(b)
 	}

@@ -147,7 +147,7 @@ func (s *session) enforceTimeouts(t Timeouts) {
 		// An error outside a savepoint stops a server's timer (AbortTransaction in access/transam/xact.c).
 		if !s.isBusy() || s.front.IsReading() {
 			s.endIdleSession(errTransactionTimeout)
-		} else if s.serverConn != nil && s.closeCause == nil {
+		} else if s.held.Conn != nil && s.closeCause == nil {
 			s.abortRequest(errTransactionTimeout)
 		}
 	case !s.isBusy() || s.front.IsReading():
@@ -158,7 +158,7 @@ func (s *session) enforceTimeouts(t Timeouts) {
 		if limit, e := s.idleLimit(t); limit > 0 && now-since >= limit && !s.client.Readable() {
 			s.endIdleSession(e)
 		}
-	case t.Query > 0 && s.serverConn != nil && s.servingRequest && !s.atBarrier && s.closeCause == nil:
+	case t.Query > 0 && s.held.Conn != nil && s.servingRequest && !s.atBarrier && s.closeCause == nil:
 		if now-max(s.heldSince, s.lastInputAt) >= t.Query {
 			s.srv.counters.QueryTimeouts.Add(1)
 			s.abortRequest(errQueryTimeout)
@@ -174,9 +174,9 @@ func (s *session) idleLimit(t Timeouts) (time.Duration, *wire.Error) {
 		return inTxn, errIdleInTransactionSessionTimeout
 	case s.txn.IsOpen():
 		return t.IdleTransaction, errIdleTransactionTimeout
-	case s.serverConn != nil && s.servingRequest: // an unfinished batch is an implicit transaction
+	case s.held.Conn != nil && s.servingRequest: // an unfinished batch is an implicit transaction
 		return t.IdleTransaction, errIdleTransactionTimeout
-	case s.serverConn != nil: // the server enforces idle_session_timeout
+	case s.held.Conn != nil: // the server enforces idle_session_timeout
 		return 0, nil
 	case own > 0 && own == shorterTimeout(own, t.ClientIdle):
 		return own, errIdleSessionTimeout
@@ -214,7 +214,7 @@ func (s *session) abortRequest(e *wire.Error) {
 	s.logTimeout(e)
 	s.terminated, s.waiter.Cancelled = true, true
 	s.lastInputAt = s.loop.Clock() // starts the grace period in which the client can read the error
-	s.cancelInBackground(s.serverConn)
+	s.cancelInBackground(s.held.Conn)
 	s.interruptConn(e)
 }
 

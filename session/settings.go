@@ -60,7 +60,7 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 	sql := setting.ValuesQuery(names, set, reset...)
 	// A follower would reject a default isolation level of serializable. With BEGIN, an error would leave the
 	// transaction open.
-	if !s.onLeader {
+	if !s.held.OnLeader {
 		sql = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; " + sql
 	}
 	s.cycle.Query(sql, step{Purpose: exchange.PurposeReadSettings, Result: exchange.ResultSettings})
@@ -88,7 +88,7 @@ func (s *session) refreshSettings() error {
 		c.SettingsRow, s.settings.Dirty = nil, ""
 	}
 	if c.class.Reset == route.ResetNone && s.settings.Dirty != "" && clientsettings.TooLarge(s.settings.Current) {
-		s.setPinReasons(s.pins | route.PinSetting)
+		s.held.SetPins(s.held.Pins | route.PinSetting)
 		c.SettingsRow, s.settings.Dirty = nil, ""
 	}
 	if c.failed && c.stmtCompleted { // discard the result of the settings query, which assumed that the SET would succeed
@@ -101,14 +101,14 @@ func (s *session) refreshSettings() error {
 			c.SettingsRow = nil // that query was sent before the server reported a reload
 		}
 		if len(names) == 0 || c.SettingsRow != nil {
-			if s.settings.Store(s.serverConn, clientsettings.Queried{Row: c.SettingsRow, WasReset: reset, ApplyVariable: s.applyQueriedVariable}, &s.srv.rejectedSettings) {
+			if s.settings.Store(s.held.Conn, clientsettings.Queried{Row: c.SettingsRow, WasReset: reset, ApplyVariable: s.applyQueriedVariable}, &s.srv.rejectedSettings) {
 				s.handleSettingsChange()
 			}
 			c.paramReported = false
 			return nil
 		}
 		if attempt == 2 || s.statements.UnnamedTooLong {
-			s.setPinReasons(s.pins | route.PinSetting) // the values cannot be queried, so keep the connection that has them
+			s.held.SetPins(s.held.Pins | route.PinSetting) // the values cannot be queried, so keep the connection that has them
 			s.settings.Dirty = ""
 			return nil
 		}
@@ -162,7 +162,7 @@ func (s *session) handleSettingsChange() {
 // session may have local settings, uncommitted DDL, temporary objects, or statements whose effects
 // are not yet known.
 func (s *session) statementSharingKey() string {
-	if s.txn.MayHave(txn.LocalSettings) || s.unresolved != nil || s.txn.MayHave(txn.DDL) || s.mayHaveTempObjects() {
+	if s.txn.MayHave(txn.LocalSettings) || s.held.Unresolved != nil || s.txn.MayHave(txn.DDL) || s.mayHaveTempObjects() {
 		return s.privateStatementKey()
 	}
 	return s.settings.ParseContext
@@ -176,7 +176,7 @@ func (s *session) privateStatementKey() string {
 
 // settingsNeedingQuery returns those of the space-separated settings whose values the proxy must query.
 func (s *session) settingsNeedingQuery(dirty string) []string {
-	return s.settings.NamesToQuery(s.serverConn, dirty, s.sessionPolicy != s.basePolicy, func() []string { return s.db.customReads.Names(s.db.LastLoad().Catalog) })
+	return s.settings.NamesToQuery(s.held.Conn, dirty, s.policy.Session != s.policy.Base, func() []string { return s.db.customReads.Names(s.db.LastLoad().Catalog) })
 }
 
 // revertReportedParams is for a connection that was lost with changes of settings; see clientsettings.State.Revert.

@@ -24,7 +24,7 @@ func (s *session) loadExtensionLibraries() error {
 	if catalog == nil {
 		return nil
 	}
-	s.serverConn.LibrariesOf = catalog.ID()
+	s.held.Conn.LibrariesOf = catalog.ID()
 	return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.cycle.ExtendedQuery(loadLibrariesQuery) }) })
 }
 
@@ -36,7 +36,7 @@ func (s *session) catalogWithMissingLibraries() *route.Catalog {
 		return nil
 	}
 	catalog := s.db.LastLoad().Catalog
-	if catalog == nil || !catalog.HasLibraryTypes() || s.serverConn.LibrariesOf == catalog.ID() {
+	if catalog == nil || !catalog.HasLibraryTypes() || s.held.Conn.LibrariesOf == catalog.ID() {
 		return nil
 	}
 	for name := range strings.FieldsSeq(names) {

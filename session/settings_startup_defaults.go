@@ -70,7 +70,7 @@ func (s *session) restoreStartupDefaults() error {
 	if c.ReadyStatus != wire.InTx {
 		return nil
 	}
-	names, command := s.settings.FindReset(s.serverConn, &s.cycle.class, s.defaultsUse, !s.onLeader)
+	names, command := s.settings.FindReset(s.held.Conn, &s.cycle.class, s.defaultsUse, !s.held.OnLeader)
 	if len(names) > 0 && !command {
 		var err error
 		if names, err = s.querySettingsAtDefault(names); err != nil {
@@ -81,7 +81,7 @@ func (s *session) restoreStartupDefaults() error {
 		return nil
 	}
 	commands := s.settings.RestoreSQL(&c.class, names, command)
-	if !s.onLeader {
+	if !s.held.OnLeader {
 		s.txn.Record().RecordAfterBatch(commands) // a repeated reset gives the other connection's default
 	}
 	_, err := s.queryTxnStatus(func() {
@@ -95,7 +95,7 @@ func (s *session) restoreStartupDefaults() error {
 
 // mayRestoreWithQuery reports whether restoreStartupDefaults may run a query after the batch, and not only SET.
 func (s *session) mayRestoreWithQuery() bool {
-	names, command := s.settings.FindReset(s.serverConn, &s.cycle.class, s.defaultsUse, !s.onLeader)
+	names, command := s.settings.FindReset(s.held.Conn, &s.cycle.class, s.defaultsUse, !s.held.OnLeader)
 	return s.cycle.hasExecute && slices.ContainsFunc(names, func(name string) bool {
 		base, _ := s.settings.Current.Base(name)
 		return !command || !strings.HasPrefix(setting.RestoreSQL(name, base, false, true), "SET ")

@@ -37,10 +37,10 @@ func (s *session) syncSettings(b *batch) error {
 // syncSettingsOnHeldConn applies the startup values that a reset has removed from the held connection. A pinned
 // connection must outlast an error, such as a cancel, so there the commands run apart from the batch.
 func (s *session) syncSettingsOnHeldConn(b *batch) error {
-	if s.pins == route.PinNone {
+	if s.held.Pins == route.PinNone {
 		return s.syncSettings(b)
 	}
-	c, current := s.serverConn, s.serverConn.Set
+	c, current := s.held.Conn, s.held.Conn.Set
 	if !s.planSettings() {
 		return nil
 	}
@@ -75,8 +75,8 @@ func (s *session) applySettingsAlone(change *setting.Change) error {
 // planSettings records the session's settings as those of its connection, and stores the commands that make
 // them so in s.pendingSettings. It reports whether there are any.
 func (s *session) planSettings() bool {
-	c := s.serverConn
-	reset, discardPlans := s.recordSessionAsConnUser(), s.mustDiscardPlans(c)
+	c := s.held.Conn
+	reset, discardPlans := s.reuse.Claim(), s.reuse.MustDiscardPlans(c)
 	if c.Settings == s.settings.Current && !reset && !discardPlans {
 		return false
 	}
@@ -86,7 +86,7 @@ func (s *session) planSettings() bool {
 	s.cycle.resetsConn = reset
 	if reset || s.settingsDenied && c.Triggered == nil { // a reset would remove a login trigger's custom settings
 		s.srv.counters.ServerResets.Add(1)
-		p, c.Writer, current = setting.DiffAfterReset(want, s.onLeader), 0, nil
+		p, c.Writer, current = setting.DiffAfterReset(want, s.held.OnLeader), 0, nil
 	} else {
 		p = setting.Diff(current, want)
 	}

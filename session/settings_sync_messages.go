@@ -1,10 +1,8 @@
 package session
 
 import (
-	"strconv"
-	"strings"
-
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -21,7 +19,7 @@ func (s *session) queuePendingSettings(beforeQuery bool) {
 	p, c := s.pendingSettings, &s.cycle
 	s.pendingSettings = nil
 	switch {
-	case p.Immediate && !c.internal && !c.AwaitingSync && !c.inReadOnlyBlock && !s.txn.IsOnServer() && isReadKind(c.class.Kind) && !(beforeQuery && s.serverKeepsImplicitTxn()):
+	case p.Immediate && !c.internal && !c.AwaitingSync && !c.inReadOnlyBlock && !s.txn.IsOnServer() && sqltext.IsRead(c.class.Kind) && !(beforeQuery && s.held.ServerKeepsImplicitTxn()):
 		s.queueSettingsInReadTxn(p.Commands)
 	case p.ChangesOnlyApplicationName():
 		c.Query(p.Commands[0], step{Purpose: exchange.PurposeSetApplicationName})
@@ -31,14 +29,6 @@ func (s *session) queuePendingSettings(beforeQuery bool) {
 			c.Query(sql, step{Purpose: exchange.PurposeSyncSettings})
 		}
 	}
-}
-
-// serverKeepsImplicitTxn reports whether the server leaves the implicit transaction open when a
-// single-statement Query follows an Execute without a Sync. PostgreSQL 18 and later do.
-func (s *session) serverKeepsImplicitTxn() bool {
-	major, _, _ := strings.Cut(s.serverConn.Params["server_version"], ".")
-	n, err := strconv.Atoi(major)
-	return err != nil || n >= 18 // a version such as 19beta1 does not parse
 }
 
 // queueSettingsInReadTxn queues the commands that apply the session's settings so that they run in
@@ -57,7 +47,7 @@ func (s *session) queueSettingsInReadTxn(commands []string) {
 // rolled those settings back.
 func (s *session) restoreConnSettingsAfterRollback() {
 	if s.cycle.syncInClientTxn {
-		s.serverConn.Settings, s.serverConn.Set = nil, s.cycle.previousSettings
+		s.held.Conn.Settings, s.held.Conn.Set = nil, s.cycle.previousSettings
 		s.cycle.syncInClientTxn = false
 	}
 }

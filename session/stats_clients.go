@@ -57,7 +57,7 @@ func (ls *loopState) listClients() []Client {
 	for x := range ls.sessions {
 		c := Client{
 			User: x.connSpec.clientName(), Database: x.connSpec.login.Database,
-			PID: x.pid, Begun: x.connectedAt, State: x.stateName(), Token: x.srv.board.View().Token(x.tokenState.Token()),
+			PID: x.pid, Begun: x.connectedAt, State: x.stateName(), Token: x.srv.board.View().Token(x.token.Memory.Token()),
 		}
 		if a := x.client.RemoteAddr(); a != nil {
 			c.Address = a.String()
@@ -75,21 +75,21 @@ func (ls *loopState) listClients() []Client {
 		if x.requestStart != 0 {
 			ago := ls.loop.Since(x.requestStart)
 			c.Asked = time.Now().Add(-ago)
-			c.Waiting = x.serverConn == nil && (x.servingRequest || x.atBarrier)
+			c.Waiting = x.held.Conn == nil && (x.servingRequest || x.atBarrier)
 			if c.Waiting {
 				c.Waits = ago
 			}
 		}
-		if x.tokenState.Token().IsZero() {
+		if x.token.Memory.Token().IsZero() {
 			c.Token = lsn.Token{}
 		}
-		if x.pins != route.PinNone {
-			c.Pinned = x.pins.String()
+		if x.held.Pins != route.PinNone {
+			c.Pinned = x.held.Pins.String()
 		}
-		if x.serverConn != nil {
-			c.Holds, c.Node, c.ServerPID, c.ServerBorn = true, x.serverConn.Node, x.serverConn.PID(), x.serverConn.Born
-			c.ServerFile, c.ServerUser = x.serverConn.Net.File(), x.connSpec.login.User
-			c.ServerTLS = x.serverConn.TLSInfo
+		if x.held.Conn != nil {
+			c.Holds, c.Node, c.ServerPID, c.ServerBorn = true, x.held.Conn.Node, x.held.Conn.PID(), x.held.Conn.Born
+			c.ServerFile, c.ServerUser = x.held.Conn.Net.File(), x.connSpec.login.User
+			c.ServerTLS = x.held.Conn.TLSInfo
 			if !x.dedicatedTask {
 				c.Held = ls.loop.Since(x.heldSince)
 			}
@@ -103,7 +103,7 @@ func (s *session) stateName() string {
 	switch {
 	case s.pid == 0:
 		return "login"
-	case s.dedicatedTask && s.serverConn == nil:
+	case s.dedicatedTask && s.held.Conn == nil:
 		return "console"
 	case s.dedicatedTask:
 		return "replication"

@@ -29,8 +29,8 @@ var WaitBounds = stats.WaitBounds
 // routing.
 func (s *session) countStatements(b *batch, why placement.Why) {
 	counts := &s.loopState.counts
-	counts.Nodes[s.serverConn.Node].Reads[s.policy.Level][why] += b.numReads + b.numLeaderReads
-	if s.onLeader && s.cycle.hasBind && b.class.Kind == route.Write {
+	counts.Nodes[s.held.Conn.Node].Reads[s.policy.Current.Level][why] += b.numReads + b.numLeaderReads
+	if s.held.OnLeader && s.cycle.hasBind && b.class.Kind == route.Write {
 		counts.NonReads[b.class.Reason]++
 	}
 }

@@ -125,13 +125,13 @@ func (s *session) restoreState(p *sessionstate.State) error {
 	if err != nil {
 		return err
 	}
-	s.tokenState = positions.Restore()
+	s.token.Memory = positions.Restore()
 	login := backend.Login{User: p.User, Database: p.Database, DBName: p.DBName, Secret: s.srv.auth.RoleSecret(p.User), Params: p.Params, Triggers: p.Triggers}
 	if p.ClientUser != "" { // the role is a configured ServerUser, whose password applies to this database only
 		login.Secret = auth.NewSecret(p.User)
 	}
 	login.Secret.LearnCarried(p.Secret)
-	s.startupVariables, s.readOnlyEndpoint = p.Variables, p.ReadOnlyEndpoint
+	s.policy.Startup, s.readOnlyEndpoint = p.Variables, p.ReadOnlyEndpoint
 	if p.ProxiedAddr.IsValid() {
 		s.proxied = true
 		s.client.SetRemoteAddr(p.ProxiedAddr)
@@ -141,7 +141,7 @@ func (s *session) restoreState(p *sessionstate.State) error {
 	s.connectedAt, s.settings = p.ConnectedAt, clientsettings.Restore(p.Settings, p.ReportedParams)
 	s.applyConfig(s.srv.options())
 	s.internConnSpec()
-	s.policy = s.sessionPolicy
+	s.policy.Current = s.policy.Session
 	if err := s.srv.registerRestoredSession(s, p.PID, []byte(p.CancelKey)); err != nil {
 		return err
 	}

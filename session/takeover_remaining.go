@@ -17,7 +17,7 @@ import (
 func (s *Server) CloseIdleClients(idle time.Duration) {
 	s.sumOverLoops(func(ls *loopState) int {
 		for x := range ls.sessions {
-			if x.noHandOver && !x.isBusy() && !x.txn.IsOpen() && x.serverConn == nil && x.pins == route.PinNone && ls.loop.Since(x.idleSince) >= idle {
+			if x.noHandOver && !x.isBusy() && !x.txn.IsOpen() && x.held.Conn == nil && x.held.Pins == route.PinNone && ls.loop.Since(x.idleSince) >= idle {
 				x.close(errProxyShuttingDown)
 			}
 		}
@@ -85,7 +85,7 @@ func (s *Server) notifyRemainingClientsChanged() {
 // after its transaction ends. Other sessions are about to be handed over, and must not be counted
 // by both processes.
 func (s *session) mustStayInOldProcess() bool {
-	return s.noHandOver || s.dedicatedTask || s.pins != route.PinNone || s.client.TLS() != nil
+	return s.noHandOver || s.dedicatedTask || s.held.Pins != route.PinNone || s.client.TLS() != nil
 }
 
 // SetRemainingClients records how many clients remain in the old process. They count toward the

@@ -88,8 +88,8 @@ func (ls *loopState) handOverIdleSessions() int {
 // mayHandOver reports whether a take-over is in progress and the session has no state that must
 // stay in this process.
 func (s *session) mayHandOver() bool {
-	return s.srv.successor.Load() != nil && !s.txn.IsOpen() && s.serverConn == nil && s.pins == route.PinNone && !s.noHandOver &&
-		!s.dedicatedTask && !s.checkingTermination && !s.terminated && s.unresolvedOnLostConn == nil && !s.statements.UnnamedTooLong &&
+	return s.srv.successor.Load() != nil && !s.txn.IsOpen() && s.held.Conn == nil && s.held.Pins == route.PinNone && !s.noHandOver &&
+		!s.dedicatedTask && !s.checkingTermination && !s.terminated && s.held.UnresolvedOnLostConn == nil && !s.statements.UnnamedTooLong &&
 		s.settings.Dirty == "" && (s.requestState == nil || s.front.BytesToSkip == 0 && !s.settings.HasDeferred() && len(s.cursors) == 0 && (s.front.In.Len() == 0 || !s.srv.successorRejectsInput.Load()))
 }
 
@@ -144,13 +144,13 @@ const exportTokenTimeout = time.Second
 // session's reads and writes only through the token, so exportState first brings the token up to
 // date. ok is false if that is not possible now, or if the state is too large.
 func (s *session) exportState() (state []byte, ok bool) {
-	s.waiter.Cancelled, s.policy = false, s.sessionPolicy
-	if s.followerRead.Node() != noNode && s.awaitLeaderBeforeTokenReport(&route.Class{Reason: route.ReasonDML}) != nil || !s.updateTokenWithPendingLSNs(wait.After(exportTokenTimeout)) {
+	s.waiter.Cancelled, s.policy.Current = false, s.policy.Session
+	if s.token.FollowerRead.Node() != noNode && s.token.AwaitLeaderBeforeReport(&route.Class{Reason: route.ReasonDML}) != nil || !s.token.Resolve(wait.After(exportTokenTimeout)) {
 		return nil, false
 	}
 	v := s.srv.board.View()
 	if v.Reuses != 0 { // the new process cannot tell two timelines with one number apart, so this one records any loss
-		s.tokenState.ImportToken(v, lsn.Position{})
+		s.token.Memory.ImportToken(v, lsn.Position{})
 	}
 	return newSessionState(s, v).Encode()
 }
@@ -162,8 +162,8 @@ func newSessionState(s *session, v *topology.View) *sessionstate.State {
 		PID: s.pid, CancelKey: s.cancelKey, ConnectedAt: s.connectedAt,
 		User: login.User, Database: login.Database, DBName: login.DBName, ClientUser: s.connSpec.clientUser,
 		Params: login.Params, Triggers: login.Triggers, Secret: login.Secret.Carry(),
-		ReadOnlyEndpoint: s.readOnlyEndpoint, Variables: s.startupVariables,
-		Tokens: sessionstate.NewTokens(v, s.tokenState.Export()), DDLCount: s.db.ChangeCount(),
+		ReadOnlyEndpoint: s.readOnlyEndpoint, Variables: s.policy.Startup,
+		Tokens: sessionstate.NewTokens(v, s.token.Memory.Export()), DDLCount: s.db.ChangeCount(),
 		Settings: s.settings.Current, ReportedParams: s.settings.Reported, Input: s.front.In.Bytes(),
 	}
 	if s.proxied {

@@ -44,7 +44,7 @@ func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
 		return err
 	}
 	entry := s.batchEntry(&b.class)
-	if err = s.serveOnHeldConn(b); err != nil || s.serverConn == nil || !s.txn.IsOpen() || !s.group.IsOverLimit() {
+	if err = s.serveOnHeldConn(b); err != nil || s.held.Conn == nil || !s.txn.IsOpen() || !s.held.Group.IsOverLimit() {
 		return err
 	}
 	if s.txn.Status() == wire.InTx {
@@ -87,9 +87,9 @@ func (s *session) onlyParsesOrCloses() bool {
 // releases the connection. The recorded statements still describe the transaction.
 func (s *session) makeTxnOptimisticAgain() {
 	s.clearUnclassifiedStatements()
-	s.setPinReasons(route.PinNone)
-	s.recheckPins = false
-	s.serverConn.ScopedPins, s.serverConn.PinSchemas = 0, ""
+	s.held.SetPins(route.PinNone)
+	s.held.RecheckPins = false
+	s.held.Conn.ScopedPins, s.held.Conn.PinSchemas = 0, ""
 	s.rollBackAndReleaseConn()
 	s.txn.DeferAgain()
 }

@@ -80,8 +80,8 @@ func bindHasNoParams(rest []byte) bool {
 // before it reads the rest of the request, and sets b.leadingBegin accordingly. Drivers send BEGIN
 // together with the first query, which can then be routed separately.
 func (s *session) detectLeadingBegin(b *batch) bool {
-	if b.class.Reason != route.ReasonTransaction || !s.cycle.hasExecute || !s.mayDeferBegin(&b.class) || s.sessionPolicy.Advise ||
-		len(s.cursors) > 0 || b.class.Kind == route.Begin && !s.sessionPolicy.Optimistic {
+	if b.class.Reason != route.ReasonTransaction || !s.cycle.hasExecute || !s.mayDeferBegin(&b.class) || s.policy.Session.Advise ||
+		len(s.cursors) > 0 || b.class.Kind == route.Begin && !s.policy.Session.Optimistic {
 		return false
 	}
 	b.leadingBegin = true

@@ -4,6 +4,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/reuse"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -87,14 +88,14 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	if !class.Multi || !s.cycle.hasExecute {
 		return false
 	}
-	return class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil || mayUseSequences(class) && s.hasOtherSessionsSequenceState()
+	return class.Prepared > route.PreparedEnds && s.held.Conn.Statements.Own == nil || reuse.MayUseSequences(class) && s.reuse.HasForeignSequenceState()
 }
 
 // setUpConnInFailedTxn handles a batch that rolls back a failed transaction on the leader and then
 // runs more statements. It sets up the connection for those statements, and leaves the transaction
 // failed.
 func (s *session) setUpConnInFailedTxn() error {
-	if s.txn.ServerStatus() != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
+	if s.txn.ServerStatus() != wire.Failed || !s.held.OnLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
 		return nil
 	}
 	text, class, err := s.leadingCommitOrRollback()
@@ -108,15 +109,15 @@ func (s *session) setUpConnInFailedTxn() error {
 		return err
 	}
 	err = s.prepareStatementsReferencedInSQL()
-	if c := &s.cycle.class; err == nil && mayUseSequences(c) {
-		for _, sql := range s.takeOverSequenceState(c) {
+	if c := &s.cycle.class; err == nil && reuse.MayUseSequences(c) {
+		for _, sql := range s.reuse.TakeOverSequenceState(c) {
 			_, err = s.queryTxnStatus(func() { s.queueQuery(sql) })
 		}
 	}
 	if err == nil {
 		s.forceTxnFailure()
 	}
-	if s.serverConn == nil {
+	if s.held.Conn == nil {
 		return &errTxnAborted
 	}
 	return err
@@ -192,7 +193,7 @@ func (s *session) leaveFollowerToEndTxn(b *batch, end *route.Class) error {
 
 // failTxnAgain makes a transaction fail that the proxy has recovered or replayed.
 func (s *session) failTxnAgain() error {
-	if s.forceTxnFailure(); s.serverConn == nil {
+	if s.forceTxnFailure(); s.held.Conn == nil {
 		return &errTxnAborted
 	}
 	return nil
@@ -201,7 +202,7 @@ func (s *session) failTxnAgain() error {
 // hasStateBeyondTxn reports whether the held connection has session state that a rollback keeps, and that the proxy
 // could not recreate on another one.
 func (s *session) hasStateBeyondTxn() bool {
-	return s.pins != route.PinNone || s.settings.InTxn == clientsettings.Committed
+	return s.held.Pins != route.PinNone || s.settings.InTxn == clientsettings.Committed
 }
 
 // newAbortedTxnError returns the client's error for the ErrorResponse to an internal query in its transaction.
@@ -217,7 +218,7 @@ var errCommitAfterAbort = &wire.Error{
 
 // forceTxnFailure puts the open transaction into the failed state.
 func (s *session) forceTxnFailure() {
-	if s.serverConn == nil {
+	if s.held.Conn == nil {
 		s.txn.Lose(nil)
 		s.txn.Fail()
 		return
@@ -241,8 +242,8 @@ func (s *session) forceTxnFailure() {
 // reportAbortedTxn adds the error of an internal query that has aborted the transaction to the batch's response. With a
 // later request, a driver that rolls back to its last savepoint would undo a statement that it took for successful.
 func (s *session) reportAbortedTxn() {
-	if s.txn.HasUnreportedError() && s.serverConn != nil {
-		s.front.Out.AppendMessage(s.serverConn, s.txn.ReportAbort().Append)
+	if s.txn.HasUnreportedError() && s.held.Conn != nil {
+		s.front.Out.AppendMessage(s.held.Conn, s.txn.ReportAbort().Append)
 		s.cycle.ReadyStatus = wire.Failed
 	}
 }
@@ -251,7 +252,7 @@ func (s *session) reportAbortedTxn() {
 // COMMIT fails even if it has.
 func (s *session) checkForAbortedTxn(b *batch) error {
 	switch {
-	case s.serverConn == nil:
+	case s.held.Conn == nil:
 	case s.txn.MayHaveMissedAbort() && b.class.Kind == route.Commit:
 		return s.failCommit(b, errCommitAfterAbort)
 	case s.txn.HasUnreportedError():

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -38,17 +39,17 @@ func (s *session) describeFollowerBatch(b *batch, entry txn.Entry) followerBatch
 // recordFollowerBatch records a batch that has run, if its transaction is open on a follower.
 func (s *session) recordFollowerBatch(done *followerBatch) error {
 	c := &s.cycle
-	if s.serverConn == nil || s.onLeader || !s.txn.IsOnServer() {
+	if s.held.Conn == nil || s.held.OnLeader || !s.txn.IsOnServer() {
 		return nil
 	}
 	s.txn.RecordOnFollower(&done.Batch, &txn.Outcome{
 		Ended:  c.sawCommit || c.sawRollback && !done.onlySavepoints,
 		Failed: c.failed, FailedLate: c.stmtCompleted, FailedAfterSnapshot: c.failedAfterSnapshot,
 		Portals: c.portalEvents(),
-	}, s.policy)
+	}, s.policy.Current)
 	record := s.txn.Record()
 	// Only this connection can run an EXECUTE again, and knows which of the client's names remain (prepared_sql_names.go).
-	if c.hasExecute && s.serverConn.Statements.Own != nil {
+	if c.hasExecute && s.held.Conn.Statements.Own != nil {
 		record.MarkIncomplete()
 	}
 	names := record.UnknownSettings()
@@ -91,7 +92,7 @@ func (s *session) batchEndsOnlySavepoints(b *batch) (found bool) {
 // Other fetches must not wait for the follower: an open portal can block its replay with a buffer pin.
 func (s *session) batchMayLeaveReader(b *batch) bool {
 	return b.class.RunsUserCode() && !b.class.Footprint.Known && s.batchExecutes(b, func(c *route.Class) bool {
-		return c.RunsUserCode() && !c.Footprint.Known && !isReadKind(c.Kind) && !c.SetsOnly && c.Reason != route.ReasonCursor
+		return c.RunsUserCode() && !c.Footprint.Known && !sqltext.IsRead(c.Kind) && !c.SetsOnly && c.Reason != route.ReasonCursor
 	})
 }
 

@@ -33,12 +33,12 @@ func (s *session) ensureTxnIsFresh(b *batch) (err error) {
 	}
 	switch {
 	case s.readOnly: // the session accepts stale reads, unless it has asked for an error
-		if s.policy.Spent == placement.FallbackError && (s.txn.ServerStatus() != wire.Failed || b.class.Ends || s.mayRunCommandInPortal()) {
+		if s.policy.Current.Spent == placement.FallbackError && (s.txn.ServerStatus() != wire.Failed || b.class.Ends || s.mayRunCommandInPortal()) {
 			err = s.ensureTxnSeesLatestCommits(b)
 		}
-	case s.txn.Record().NeedsFresherData(s.policy):
+	case s.txn.Record().NeedsFresherData(s.policy.Current):
 		err = s.awaitFollowerOrMoveTxnToLeader(b)
-	case readplan.ChecksEachSnapshot(s.policy) || s.batchMayReadAfterTxnEnds(b):
+	case readplan.ChecksEachSnapshot(s.policy.Current) || s.batchMayReadAfterTxnEnds(b):
 		err = s.ensureTxnSeesLatestCommits(b)
 	}
 	if err == nil && s.txn.IsOpen() {
@@ -162,7 +162,7 @@ func (s *session) awaitFollowerOutsideTxn(b *batch, read readplan.Read) (recreat
 // count against it: moveTxnForStatement has decided where the statement may run.
 func (s *session) describeTxnRead() readplan.Read {
 	read := s.describeRead()
-	read.Tried, read.NoCatalog = readplan.AllBut(s.serverConn.Node), false
+	read.Tried, read.NoCatalog = readplan.AllBut(s.held.Conn.Node), false
 	return read
 }
 
@@ -192,10 +192,10 @@ func (s *session) awaitCurrentTxnFollower(read readplan.Read) error {
 // and consistency level require. The transaction stays if the follower catches up in time, and
 // otherwise moves to the leader. If neither is possible, the result is errSnapshotOnFollower.
 func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
-	record, conn := s.txn.Record(), s.serverConn
+	record, conn := s.txn.Record(), s.held.Conn
 	// The follower may have restarted between the session's last read there and the opening of this
 	// connection. In that case, first advance the token to cover that read.
-	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(wait.After(s.policy.Budget()))
+	known := s.token.Memory.PendingNode() != conn.Node || s.token.Memory.PendingAt() >= conn.Opened || s.token.Resolve(wait.After(s.policy.Current.Budget()))
 	read := s.describeTxnRead()
 	r, err := s.chooseNode(&read)
 	if err != nil || r.why == placement.WhyStale {
@@ -215,8 +215,8 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 		}
 	}
 	if canStay {
-		record.FollowerSatisfies(s.policy)
-		s.tracksReads = s.tracksReads || readplan.IsMonotonic(s.policy, r.onLeader, r.why)
+		record.FollowerSatisfies(s.policy.Current)
+		s.token.TracksReads = s.token.TracksReads || readplan.IsMonotonic(s.policy.Current, r.onLeader, r.why)
 		return nil
 	}
 	if p := s.unusedUnnamedPortal(); p != nil { // the alternative is an error

@@ -131,7 +131,7 @@ func (s *session) isReadCommitted() bool {
 // its BEGIN or the session names one. It returns false if that level needs the leader.
 func (s *session) pinTxnIsolation() bool {
 	record := s.txn.Record()
-	if _, set := s.settings.Current.Values[defaultIsolationSetting]; set || record.Modes().Isolation != "" || s.readOnly || s.policy.Advise || s.policy.Guarantees().Leader {
+	if _, set := s.settings.Current.Values[defaultIsolationSetting]; set || record.Modes().Isolation != "" || s.readOnly || s.policy.Current.Advise || s.policy.Current.Guarantees().Leader {
 		return true
 	}
 	level, _ := s.defaultIsolation(true)
@@ -145,7 +145,7 @@ func (s *session) serveReadOnlyBegin(b *batch) error {
 		return s.serveRead(b)
 	}
 	control, valid := route.ParseControl([]byte(s.batchText()))
-	s.txn.ExpectOnFollower(control.Isolation, s.policy)
+	s.txn.ExpectOnFollower(control.Isolation, s.policy.Current)
 	defer func() {
 		if !s.txn.IsOpen() {
 			s.txn.End()
@@ -159,7 +159,7 @@ func (s *session) serveReadOnlyBegin(b *batch) error {
 	if err := s.serveRead(b); err != nil {
 		return err
 	}
-	if err := s.recordFollowerBatch(&begin); err != nil || s.txn.ServerStatus() != wire.InTx || s.onLeader {
+	if err := s.recordFollowerBatch(&begin); err != nil || s.txn.ServerStatus() != wire.InTx || s.held.OnLeader {
 		return err
 	}
 	sql := s.txn.Record().PinIsolationSQL()

@@ -29,10 +29,10 @@ import (
 // moveTxnIfNeeded moves a transaction from its follower to the leader if the batch cannot run on
 // the follower. It returns the entry to record if the batch succeeds on the follower.
 func (s *session) moveTxnIfNeeded(b *batch) (entry txn.Entry, err error) {
-	if entry, err = s.moveTxnForStatement(b); err == nil && !s.onLeader {
+	if entry, err = s.moveTxnForStatement(b); err == nil && !s.held.OnLeader {
 		err = s.ensureTxnIsFresh(b)
 	}
-	if err == nil && !s.onLeader && s.txn.IsOpen() && !s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.callsTxnStartTime(&b.class) {
+	if err == nil && !s.held.OnLeader && s.txn.IsOpen() && !s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.callsTxnStartTime(&b.class) {
 		s.txn.Record().RecordStartTimeUse()
 	}
 	return entry, err
@@ -164,13 +164,13 @@ var errStateOnFollower = &wire.Error{
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
 // an error the transaction is failed.
 func (s *session) moveTxnToLeader(b *batch) error {
-	ranUserCode := s.serverConn == nil || s.serverConn.RanUserCode
+	ranUserCode := s.held.Conn == nil || s.held.Conn.RanUserCode
 	s.rollBackAndReleaseConn()
 	err := s.beginTxnOnLeader(b)
 	if err != nil {
 		s.txn.Lose(nil)
 	} else if ranUserCode { // the repeated statements may have run it again
-		s.serverConn.RanUserCode = true
+		s.held.Conn.RanUserCode = true
 	}
 	return err
 }
@@ -186,7 +186,7 @@ func (s *session) rollBackAndReleaseConn() {
 // rollBackOnServer rolls back the transaction on the session's connection, and reports whether the session still has
 // that connection.
 func (s *session) rollBackOnServer() bool {
-	if s.serverConn == nil {
+	if s.held.Conn == nil {
 		return false
 	}
 	if state, err := s.queryTxnStatus(func() { s.cycle.Query("ROLLBACK", step{}) }); err != nil || state != wire.Idle {
@@ -201,7 +201,7 @@ func (s *session) rollBackOnServer() bool {
 // the connection is lost or the session's settings cannot be applied.
 func (s *session) beginTxnOnLeader(b *batch) error {
 	s.txn.StartMove()
-	s.tracksReads = true
+	s.token.TracksReads = true
 	if err := s.waitIfWritesPaused(); err != nil {
 		return err
 	}
@@ -245,8 +245,8 @@ func (s *session) clientErrorForFailedBegin(err error) error {
 // discardConnAfterFailedBegin closes the session's server connection, if it has one, after an
 // attempt to recreate the transaction on it has failed.
 func (s *session) discardConnAfterFailedBegin() {
-	if s.serverConn != nil {
-		s.front.Out.Reset(s.serverConn)
+	if s.held.Conn != nil {
+		s.front.Out.Reset(s.held.Conn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
 	}

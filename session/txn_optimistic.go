@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -26,21 +27,21 @@ var errNeedsTransaction = errors.New("the statement must run inside the transact
 
 // mayDeferBegin reports whether the proxy may respond to a BEGIN of this class without a server.
 func (s *session) mayDeferBegin(class *route.Class) bool {
-	return !s.txn.IsOpen() && s.serverConn == nil && s.poolMode == ModeTransaction && !s.readOnly && !s.settings.DefaultSerializable &&
+	return !s.txn.IsOpen() && s.held.Conn == nil && s.poolMode == ModeTransaction && !s.readOnly && !s.settings.DefaultSerializable &&
 		(class.Kind == route.BeginReadOnly || class.Kind == route.Begin && class.Plain)
 }
 
 // wouldDeferTxnStart reports whether a batch would begin an optimistic transaction: one that the
 // proxy does not begin on a server as long as it only reads. It ignores dry-run mode.
 func (s *session) wouldDeferTxnStart(b *batch) bool {
-	return s.mayDeferBegin(&b.class) && s.policy.Optimistic && !s.policy.Guarantees().Leader &&
-		(b.class.Kind == route.Begin || s.policy.Remembers()) // READ ONLY needs a level with monotonic reads, or a later read could see older data on another follower
+	return s.mayDeferBegin(&b.class) && s.policy.Current.Optimistic && !s.policy.Current.Guarantees().Leader &&
+		(b.class.Kind == route.Begin || s.policy.Current.Remembers()) // READ ONLY needs a level with monotonic reads, or a later read could see older data on another follower
 }
 
 // deferBegin responds to a BEGIN without a server, if the transaction can begin on a server later.
 // It returns true if it has responded.
 func (s *session) deferBegin(b *batch) (bool, error) {
-	optimistic := !s.policy.Advise && s.wouldDeferTxnStart(b)
+	optimistic := !s.policy.Current.Advise && s.wouldDeferTxnStart(b)
 	readOnly := b.class.Kind == route.BeginReadOnly
 	mustDefer := b.leadingBegin || readOnly && s.mayDeferBegin(&b.class) && s.db.snapshots.existsOnFollower()
 	if !optimistic && !mustDefer {
@@ -50,7 +51,7 @@ func (s *session) deferBegin(b *batch) (bool, error) {
 	if optimistic = optimistic && !control.Snapshot; !ok || !optimistic && !mustDefer {
 		return false, nil
 	}
-	s.txn.Defer(txn.Modes{ReadOnly: readOnly, Isolation: control.Isolation}, s.policy, !optimistic)
+	s.txn.Defer(txn.Modes{ReadOnly: readOnly, Isolation: control.Isolation}, s.policy.Current, !optimistic)
 	return true, s.respondToTxnControl(b, control.Tag)
 }
 
@@ -109,20 +110,20 @@ func (s *session) mayReadOutsideTxn(b *batch) bool {
 	if strings.Contains(s.settings.SearchPath, "pg_temp") { // current_schema() may create the temporary schema
 		return false
 	}
-	return s.txn.MayReadOutside(class) && !s.policy.Guarantees().Leader && b.complete && b.numStatements > 0 && isReadKind(class.Kind) &&
+	return s.txn.MayReadOutside(class) && !s.policy.Current.Guarantees().Leader && b.complete && b.numStatements > 0 && sqltext.IsRead(class.Kind) &&
 		s.mayRunOnFollower(b) && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && !s.shouldKeepLocks(b) && s.isReadCommitted()
 }
 
 // readOutsideTxn runs a read outside any transaction block, for a client whose transaction has not
 // begun on a server yet.
 func (s *session) readOutsideTxn(b *batch) error {
-	policy, entry, tables := s.policy, s.batchEntry(&b.class), s.tablesRead(b)
+	policy, entry, tables := s.policy.Current, s.batchEntry(&b.class), s.tablesRead(b)
 	s.linkMessagesToPortals(b)
-	s.policy = s.txn.PolicyForRead(policy)
+	s.policy.Current = s.txn.PolicyForRead(policy)
 	known := s.latestKnownCommit()
 	err := s.serveRead(b)
-	s.policy = policy
-	if _, isClientErr := asNonFatalError(err); isClientErr && s.serverConn != nil {
+	s.policy.Current = policy
+	if _, isClientErr := asNonFatalError(err); isClientErr && s.held.Conn != nil {
 		s.releaseConn()
 	}
 	if err == nil && s.txn.Status() == wire.InTx {
@@ -156,7 +157,7 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 // the leader.
 func (s *session) beginTxnOnFollower(b *batch) error {
 	s.txn.StartMove()
-	s.txn.Record().ChooseFollower(s.policy)
+	s.txn.Record().ChooseFollower(s.policy.Current)
 	s.readConflicted = false
 	for t := (readAttempts{count: 1}); ; t.count++ {
 		r, err := s.chooseNodeForAttempt(nil, &t)

@@ -42,14 +42,14 @@ func (s *session) runReplayStep(step *txn.Step) error {
 
 func (s *session) queueReplayStep(step *txn.Step) {
 	s.cycle.repeatsStatement = true
-	for _, sql := range s.clearSequenceStateBeforeTxn() {
+	for _, sql := range s.reuse.ClearSequenceStateBeforeTxn() {
 		s.queueQuery(sql)
 	}
 	if step.Kind == txn.RunSQL {
 		s.queueQuery(step.SQL)
 	} else {
 		stmt, bind := step.Portal.Bound()
-		name, body := step.Portal.Name(), stmt.ParseBody(s.serverConn.DatabaseOID)
+		name, body := step.Portal.Name(), stmt.ParseBody(s.held.Conn.DatabaseOID)
 		switch step.Kind {
 		case txn.RunBound:
 			name = exchange.InternalName

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -49,7 +50,7 @@ func (s *session) checkForRewrites(b *batch) error {
 		return nil
 	case mayWrite && (txn.MayCommit(class) || !b.complete):
 		s.awaitStreamForCheck(commitCheckTimeout, true)
-	case s.txn.IsDeferred() && isReadKind(class.Kind):
+	case s.txn.IsDeferred() && sqltext.IsRead(class.Kind):
 		s.awaitStreamForCheck(readCheckTimeout, false)
 	}
 	switch s.txn.FindConflict(s.db.Freshness()) {
@@ -58,7 +59,7 @@ func (s *session) checkForRewrites(b *batch) error {
 	case txn.PossibleConflict:
 		s.db.possibleConflictAt.Store(int64(topology.Now()))
 	}
-	if first == route.Commit && s.serverConn != nil {
+	if first == route.Commit && s.held.Conn != nil {
 		return s.failCommit(b, errTableRewritten)
 	}
 	return errTableRewritten

@@ -87,7 +87,7 @@ var snapshotID = regexp.MustCompile(`[0-9A-F]{8}-[0-9A-F]{8}-[0-9]{1,10}`)
 func (s *session) recordExportedSnapshots(row []byte) {
 	for _, id := range snapshotID.FindAll(row, maxSnapshotsPerSession) {
 		s.hasExported = true
-		s.db.snapshots.add(exportedSnapshot{string(id), s.id, s.serverConn.Node, s.onLeader})
+		s.db.snapshots.add(exportedSnapshot{string(id), s.id, s.held.Conn.Node, s.held.OnLeader})
 	}
 }
 
@@ -124,8 +124,8 @@ func (s *session) followerOfImportedSnapshot(b *batch) (int, error) {
 // serveSnapshotImport runs a SET TRANSACTION SNAPSHOT on the given follower.
 func (s *session) serveSnapshotImport(b *batch, follower int) error {
 	record := s.txn.Record()
-	if s.serverConn == nil || s.serverConn.Node != follower {
-		if !record.Modes().ReadOnly || !record.IsComplete() || record.MayHaveSnapshot() || s.serverConn != nil && (s.onLeader || s.hasStateBeyondTxn()) {
+	if s.held.Conn == nil || s.held.Conn.Node != follower {
+		if !record.Modes().ReadOnly || !record.IsComplete() || record.MayHaveSnapshot() || s.held.Conn != nil && (s.held.OnLeader || s.hasStateBeyondTxn()) {
 			return errSnapshotElsewhere
 		}
 		if s.txn.IsDeferred() && !s.pinTxnIsolation() {
@@ -137,11 +137,11 @@ func (s *session) serveSnapshotImport(b *batch, follower int) error {
 			return err
 		}
 	}
-	s.serverConn.Net.OnReady(nil)
+	s.held.Conn.Net.OnReady(nil)
 	s.recordRoute(b, placement.WhyConnectionHeld)
 	err := s.finishBatch(b, s.runBatch(b, false))
 	if s.txn.Status() == wire.InTx {
-		record.RecordImportedSnapshot(s.policy)
+		record.RecordImportedSnapshot(s.policy.Current)
 	}
 	return err
 }
@@ -149,8 +149,8 @@ func (s *session) serveSnapshotImport(b *batch, follower int) error {
 // beginTxnAtSnapshot replays the transaction on a follower, however far that has replayed: the client has chosen its snapshot.
 func (s *session) beginTxnAtSnapshot(b *batch, follower int) error {
 	s.txn.StartMove()
-	s.updateTokenWithPendingLSNs(wait.After(s.srv.options().LeaderWait)) // the session may be leaving another follower
-	s.readQueue, s.briefUse, s.tracksReads = readQueue{}, false, s.policy.Remembers() && s.tokenState.IsResolved()
+	s.token.Resolve(wait.After(s.srv.options().LeaderWait)) // the session may be leaving another follower
+	s.readQueue, s.briefUse, s.token.TracksReads = readQueue{}, false, s.policy.Current.Remembers() && s.token.Memory.IsResolved()
 	conn, group, err := s.acquireConn(follower, false)
 	if err != nil {
 		return clienterr.FromConnect(err)

@@ -34,7 +34,7 @@ func (s *session) warnIfStartTimeChanged(b *batch) error {
 		return nil
 	}
 	s.txn.Record().RecordStartTimeWarning()
-	s.front.Out.AppendMessage(s.serverConn, warningStartTimeChanged.AppendNotice)
+	s.front.Out.AppendMessage(s.held.Conn, warningStartTimeChanged.AppendNotice)
 	return s.flushToClient()
 }
 

@@ -34,7 +34,7 @@ func (s *session) rewriteExplainOption(text []byte) bool {
 // CommandComplete.
 func (s *session) writeExplainRows() {
 	for line := range strings.SplitSeq(s.routeDetails(), "\n") { // values of type text have the same encoding in text and binary format
-		s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, line) })
+		s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return wire.AppendDataRow(b, line) })
 	}
 }
 

@@ -2,25 +2,15 @@ package session
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
-	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // The server runs EXPLAIN (LSNPROXY) and SHOW of a proxy variable, but the proxy replaces their rows.
-
-// shownVariable returns the proxy variable that a statement of this class shows, or "".
-func shownVariable(class *route.Class) string {
-	if class.Kind != route.Own || !slices.Contains(showableVariables, class.Name) {
-		return ""
-	}
-	return class.Name
-}
 
 // portalPurpose says how the proxy replaces the rows of a portal.
 type portalPurpose struct {
@@ -36,7 +26,7 @@ func (s *session) recordPortalPurpose(portal []byte, stmt *prepared.Statement, k
 		p.purpose = exchange.PurposeExplain
 	} else if stmt != nil && kind == route.Own {
 		class := s.classifyStatement(stmt)
-		if p.variable = shownVariable(&class); p.variable != "" {
+		if p.variable = variable.ShownBy(&class); p.variable != "" {
 			p.purpose = exchange.PurposeShowVariable
 		}
 	}
@@ -70,7 +60,7 @@ func (s *session) writeVariableRow(name string) error {
 			return err
 		}
 	}
-	s.front.Out.AppendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
+	s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
 	return nil
 }
 
@@ -80,21 +70,11 @@ var errNoCommitLSN = errors.New("could not determine the WAL position of the las
 // from the leader's next health check, because the connection is still in use. If there is none, the
 // connection counts as lost: the server has gone on, so the SHOW alone cannot fail.
 func (s *session) coverCommitsOfBatch() error {
-	if s.recordReportedCommit(); s.tokenState.HasPendingWrite() {
-		s.awaitPendingLSNsDespiteCancel()
+	if s.recordReportedCommit(); s.token.Memory.HasPendingWrite() {
+		s.token.ResolveDespiteCancel()
 	}
-	if s.tokenState.HasPendingWrite() {
+	if s.token.Memory.HasPendingWrite() {
 		return &connLostError{cause: errNoCommitLSN}
 	}
 	return nil
-}
-
-// awaitPendingLSNsDespiteCancel is for a wait after a completed statement. A cancel is then meant for a later one.
-func (s *session) awaitPendingLSNsDespiteCancel() {
-	deadline, cancelled := wait.After(s.srv.options().LeaderWait), false
-	for again := true; again; {
-		cancelled, s.waiter.Cancelled = cancelled || s.waiter.Cancelled, false
-		again = !s.updateTokenWithPendingLSNs(deadline) && s.waiter.Cancelled
-	}
-	s.waiter.Cancelled = s.waiter.Cancelled || cancelled
 }

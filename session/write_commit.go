@@ -6,7 +6,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -80,11 +79,11 @@ func (s *session) batchEndedTxn() bool {
 // recordReportedCommit records a commit that a command tag has indicated, before the client learns
 // of it. If the transaction may have run DDL, it also invalidates the cached catalog.
 func (s *session) recordReportedCommit() {
-	if s.cycle.commit != commitReported || s.serverConn == nil {
+	if s.cycle.commit != commitReported || s.held.Conn == nil {
 		return
 	}
 	s.cycle.commit = commitRecorded
-	s.recordWrite(s.serverConn.Node)
+	s.token.RecordWrite(s.held.Conn.Node)
 	s.recordDDL(&s.cycle.class)
 	if s.cycle.sawCommit {
 		s.invalidateCatalogAfterDDL()
@@ -97,17 +96,7 @@ func (s *session) recordReportedCommit() {
 // CHAIN does. If the client must get its token now, it waits for the commit's LSN.
 func (s *session) finishChainedCommit() {
 	if s.recordReportedCommit(); s.fetchesLSNAfterCommit() {
-		s.updateTokenWithPendingLSNs(wait.After(s.srv.options().LeaderWait))
-	}
-}
-
-// recordNotification records the commit that caused a NOTIFY message, before the client receives
-// the message. The client may react over any connection, and must then see that commit.
-func (s *session) recordNotification() {
-	if s.onLeader {
-		s.recordRead(s.serverConn.Node)
-		s.srv.reads.Acked.RecordExternalCommits(topology.Now())
-		s.scheduleCommitAckDelayForPeers()
+		s.token.Resolve(wait.After(s.srv.options().LeaderWait))
 	}
 }
 
@@ -130,6 +119,6 @@ func (s *session) invalidateCatalogAfterDDL() {
 
 func (s *session) invalidateCatalogIfRanDDL() {
 	if s.txn.MayHave(txn.DDL) {
-		s.ddlCatalogLoad = s.db.Invalidate()
+		s.held.DDLCatalogLoad = s.db.Invalidate()
 	}
 }

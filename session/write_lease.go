@@ -64,10 +64,10 @@ func (s *Server) leaderEpochIfWritable(node int) (epoch uint64, ok bool) {
 // replaced while the proxy was suspended.
 func (s *session) mayContinueOnLeader() bool {
 	if m := s.srv.options().Mandate; m != nil {
-		return m.MayFinish(s.epoch, time.Now())
+		return m.MayFinish(s.held.Epoch, time.Now())
 	}
 	v := s.srv.board.View()
-	return s.epoch == v.Epoch && !v.LeaderSuspended
+	return s.held.Epoch == v.Epoch && !v.LeaderSuspended
 }
 
 // leasePollInterval is how often the proxy checks whether the write lease has expired.
@@ -170,17 +170,23 @@ func (s *Server) closeRevokedLeaderConns(epoch uint64) int {
 func (ls *loopState) closeRevokedLeaderConns(epoch uint64) int {
 	remaining := 0
 	for x := range ls.sessions {
-		if x.serverConn == nil && x.waitsForFormerLeader() {
+		if x.held.Conn == nil && x.waitsForFormerLeader() {
 			x.waiter.Wake()
 		}
-		if x.serverConn == nil || !x.onLeader || x.epoch >= epoch && x.mayContinueOnLeader() {
+		if x.held.Conn == nil || !x.held.OnLeader || x.held.Epoch >= epoch && x.mayContinueOnLeader() {
 			continue
 		}
 		remaining++
 		idle := !x.isBusy() && !x.txn.IsOpen()
-		if idle || x.dedicatedTask || !x.mayContinueOnLeader() || x.srv.board.View().Nodes[x.serverConn.Node].State == topology.Down {
+		if idle || x.dedicatedTask || !x.mayContinueOnLeader() || x.srv.board.View().Nodes[x.held.Conn.Node].State == topology.Down {
 			x.interruptConn(errLeaderChanged)
 		}
 	}
 	return remaining
+}
+
+// mayWriteTo is like leaderEpochIfWritable, without the epoch.
+func (s *Server) mayWriteTo(node int) bool {
+	_, ok := s.leaderEpochIfWritable(node)
+	return ok
 }

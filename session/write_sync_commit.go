@@ -53,7 +53,7 @@ const minMessagesSetting = "client_min_messages"
 // recordCommitRisks records whether the commits of the batch that is about to be sent could be
 // cancelled without a warning. It is called only with Options.SyncCommits.
 func (s *session) recordCommitRisks() {
-	conn := s.serverConn
+	conn := s.held.Conn
 	if !s.txn.IsOnServer() {
 		s.txnMaySuppressWarnings = false
 	}
@@ -124,7 +124,7 @@ func (s *session) reportsCommit(msg, following []byte) (reports, known bool) {
 // flushed so far. It returns a connLostError if that cannot be shown in time.
 func (s *session) awaitStandbyConfirmation() error {
 	start := topology.Now()
-	check := s.srv.standbyChecker.Request(s.serverConn.Node, s.waiter.Waker().Wake)
+	check := s.srv.standbyChecker.Request(s.held.Conn.Node, s.waiter.Waker().Wake)
 	defer check.Withdraw()
 	for !check.Confirmed() {
 		deadline := start + topology.Instant(standbycheck.WaitLimit(s.waiter.Cancelled, s.srv.options().LeaderWait))

@@ -1,4 +1,4 @@
-package session
+package token
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/wait"
@@ -12,25 +12,28 @@ import (
 // monitor connection. The delay lasts at most topology.Lease, because by then the other proxy's own
 // health checks of the leader have seen the commit.
 
-// scheduleCommitAckDelayForPeers schedules a delay of a commit's acknowledgement if other proxies may
+// scheduleAckDelay schedules a delay of a commit's acknowledgement if other proxies may
 // not have noticed this proxy yet, because their reads could then miss the commit. It must be
-// called before the client learns of the commit. It does not wait; waitUntilPeersDetectThisProxy does.
-func (s *session) scheduleCommitAckDelayForPeers() {
-	if now := topology.Now(); !s.srv.board.View().Announced(now) {
-		s.ackAfter = now + topology.Instant(topology.Lease)
+// called before the client learns of the commit. It does not wait; DelayAck does.
+func (t *Tracker) scheduleAckDelay() {
+	if now := topology.Now(); !t.shared.Board.View().Announced(now) {
+		t.ackAfter = now + topology.Instant(topology.Lease)
 	}
 }
 
-// waitUntilPeersDetectThisProxy waits until other proxies must have noticed either this proxy or the
+// DelayAck waits until other proxies must have noticed either this proxy or the
 // session's last commit. A cancel request does not end the wait, because the commit has happened.
-func (s *session) waitUntilPeersDetectThisProxy() {
+func (t *Tracker) DelayAck() {
+	if t.ackAfter == 0 {
+		return
+	}
 	announced := func(v *topology.View) bool { return v.Announced(topology.Now()) }
-	for !wait.HasPassed(s.ackAfter) && !announced(s.srv.board.View()) {
-		registered := s.srv.watcher.AwaitTask(wait.LeaderSample, announced, s.waiter.Waker())
-		cause := s.waiter.Park(s.ackAfter)
+	for !wait.HasPassed(t.ackAfter) && !announced(t.shared.Board.View()) {
+		registered := t.shared.Watcher.AwaitTask(wait.LeaderSample, announced, t.session.Waiter().Waker())
+		cause := t.session.Waiter().Park(t.ackAfter)
 		if registered.Cancel(); cause&reactor.Closed != 0 {
 			break
 		}
 	}
-	s.ackAfter = 0
+	t.ackAfter = 0
 }
