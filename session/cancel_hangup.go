@@ -2,12 +2,9 @@ package session
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
-	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -64,13 +61,13 @@ func (s *session) handleClientHangUp() {
 func (s *session) checkClientDisconnect() (recheckAt topology.Instant, err error) {
 	switch remaining := halfCloseProbeDelay - topology.Now().Since(s.hungUpAt); {
 	case s.client.Dead():
-		if !s.canEndWithoutLosingWrite() {
+		if !s.req.CanEndWithoutLosingWrite() {
 			return wait.Forever, nil
 		}
 		return wait.Forever, errSessionEnded
 	// The proxy cannot send its test message to the client while a server message is only partly
 	// forwarded. Forwarding the rest of the server message detects a dead client just as well.
-	case s.hangUpProbed || s.cycle.ServerBytesLeft > 0:
+	case s.hangUpProbed || s.req.ServerBytesLeft > 0:
 		return wait.Forever, nil
 	case remaining > 0:
 		return wait.After(remaining), nil
@@ -78,55 +75,21 @@ func (s *session) checkClientDisconnect() (recheckAt topology.Instant, err error
 	s.hangUpProbed = true
 	encoding, _ := s.settings.LastReported("server_encoding")
 	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", encoding))
-	if err != nil && s.canEndWithoutLosingWrite() {
+	if err != nil && s.req.CanEndWithoutLosingWrite() {
 		return wait.Forever, errSessionEnded
 	}
 	return wait.Forever, nil
 }
 
-// canEndWithoutLosingWrite reports whether the session can end now without losing a write that the server
-// would have committed on a direct connection.
-func (s *session) canEndWithoutLosingWrite() bool {
-	c := &s.cycle
-	if !slices.ContainsFunc(c.Steps, func(st step) bool { return st.Action != exchange.ActionConsume }) {
-		return false // the proxy's own query is running, and the client's batch waits behind it
-	}
-	// If the commands that apply the settings fail, the batch is skipped and must be sent again.
-	awaitsSettings := slices.ContainsFunc(c.Pending(), func(st step) bool { return st.SyncsSettings() })
-	sent := c.SentToServer && len(s.cycle.Out) == 0 && !c.IsCopying() && !awaitsSettings
-	return (sent || !s.txn.MayHaveCommitted(&c.class)) && !s.laterInputMayWrite()
-}
-
-// laterInputMayWrite reports whether a client that is gone has sent anything after the current batch
-// that may write or commit. Input that does not fit in the buffer counts as a write.
-func (s *session) laterInputMayWrite() bool {
-	return s.cycle.ClientBytesLeft > 0 || s.front.BytesToSkip > 0 || !s.front.ReadRemaining() || s.front.HasMessage(s.cycle.BatchLen, s.messageMayWrite)
-}
-
-// messageMayWrite reports whether a client message that has not been added to a batch may be part of
-// a write or a commit.
-func (s *session) messageMayWrite(typ byte, body []byte) bool {
-	switch typ {
-	case wire.Query, wire.Parse, wire.Bind:
-		class, ok := s.classifyUnreadMessage(typ, body)
-		return ok && !sqltext.IsRead(class.Kind)
-	case wire.Execute:
-		return s.txn.UnexecutedClass() != nil
-	case wire.Describe, wire.Close, wire.Flush, wire.Sync: // a Sync commits what the current batch has written
-		return s.cycle.AwaitingSync && !sqltext.IsRead(s.cycle.class.Kind)
-	}
-	return true
-}
-
 // batchMayCommit reports whether the running batch may commit even if no client reads its response.
 func (s *session) batchMayCommit() bool {
-	return s.held.OnLeader && s.txn.MayHaveCommitted(&s.cycle.class)
+	return s.held.OnLeader && s.txn.MayHaveCommitted(&s.req.Class)
 }
 
 // cancelAbandonedQuery cancels the running statement of a client that has disconnected, unless the
 // statement may commit.
 func (s *session) cancelAbandonedQuery(err error) {
-	if errors.Is(err, errSessionEnded) && s.held.Conn != nil && s.cycle.SentToServer && s.cycle.HasPending() && !s.batchMayCommit() {
+	if errors.Is(err, errSessionEnded) && s.held.Conn != nil && s.req.SentToServer && s.req.HasPending() && !s.batchMayCommit() {
 		s.cancelInBackground(s.held.Conn)
 	}
 }

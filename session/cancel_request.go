@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/cancel"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -14,7 +15,7 @@ import (
 // closed. done is called once the request can no longer cancel a statement that the client starts
 // later. Clients wait for that moment (PQcancel in libpq).
 func (s *Server) handleCancelRequest(packet []byte, done func()) {
-	packet, forwarded := stripForwardedCancelSuffix(packet)
+	packet, forwarded := cancel.StripPeerMark(packet)
 	if s.cancelLocalSession(packet, done) {
 		return
 	}
@@ -25,7 +26,7 @@ func (s *Server) handleCancelRequest(packet []byte, done func()) {
 		done()
 		return
 	}
-	s.forwardCancelToPeers(packet, done)
+	s.peerCancels.Forward(packet, s.options().CancelPeers, done)
 }
 
 // Cancel cancels the running statement of the session that a complete CancelRequest packet
@@ -63,7 +64,7 @@ const cancelRetries = 2
 // position. It runs on the session's event loop.
 func (s *session) cancelQuery(retries int, done func()) {
 	switch {
-	case s.ended, !s.isBusy() && retries == 0, s.requestState != nil && s.cycle.ignoresCancel:
+	case s.ended, !s.isBusy() && retries == 0, s.requestState != nil && s.req.IgnoresCancel:
 		done()
 		return
 	case !s.isBusy():

@@ -71,7 +71,7 @@ const (
 func (s *session) awaitCatalog() {
 	if s.front.In.Len() == 0 { // read the request first, so that it can be cancelled
 		if s.front.Read() != nil {
-			return // readBatch will get the same error and clean up
+			return // Read will get the same error and clean up
 		}
 		s.waiter.Cancelled = false
 	}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/held"
-	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -16,55 +15,21 @@ import (
 // catalog load, unless it may need that connection for currval.
 const resolveTimeout = 5 * time.Second
 
-// catalogReloadMayClassify reports whether a future catalog may show what session state a statement
-// creates.
-func (s *session) catalogReloadMayClassify(c *route.Class) bool {
-	d := s.db
-	switch {
-	case s.txn.MayHave(txn.DDL): // the catalog is reloaded after the transaction
-		return true
-	// A catalog load may be in progress, or the statement's relations may be being looked up.
-	case d.Catalog() == nil, !c.Unknown():
-		// Until then every write seems to call nextval, and that pin would outlast the load.
-		return c.Unknown() || s.reuse.IsPinnedByNextval(c) || d.HasNativeFunctions() || s.held.DDLCatalogLoad > d.LastLoad().Load
-	}
-	load, wanted := d.ReloadForUnknownFunction()
-	s.cycle.resolvingLoad = max(s.cycle.resolvingLoad, load)
-	return wanted
-}
-
-// batchHasUnclassifiedStatements reports whether the batch has statements whose effect on the session state is
-// unknown until the catalog is reloaded. It is always false on a follower, because a session never
-// keeps a follower connection to wait for a catalog.
-func (s *session) batchHasUnclassifiedStatements() bool {
-	return len(s.cycle.unresolved) > 0 && s.held.OnLeader
-}
-
-// settingsToQueryNow returns the subset of the given settings whose values must be queried from the
-// server now. If the batch has statements that await a catalog reload, it leaves out the wildcard
-// route.AnySetting, so that query is postponed.
-func (s *session) settingsToQueryNow(sets string) string {
-	if s.batchHasUnclassifiedStatements() {
-		return route.Without(sets, route.AnySetting)
-	}
-	return sets
-}
-
 // saveUnclassifiedStatements stores in the session those statements of the finished batch whose effect on the
 // session state is not yet known. Outside a transaction it also pins the connection and starts
 // waiting for the next catalog.
 func (s *session) saveUnclassifiedStatements() {
-	c := &s.cycle
-	failed := c.failedWithoutEffect() && !c.class.Multi && !s.txn.IsOnServer()
-	if c.hasBind && (!failed || s.reuse.IsPinnedByNextval(&c.class)) { // the effect of nextval survives a failure
+	c := &s.req.Cycle
+	failed := c.FailedWithoutEffect() && !c.Class.Multi && !s.txn.IsOnServer()
+	if c.HasBind && (!failed || s.reuse.IsPinnedByNextval(&c.Class)) { // the effect of nextval survives a failure
 		if s.held.Unresolved == nil {
 			s.held.Unresolved = new(held.Unresolved)
 		}
-		for text, info := range c.unresolved {
+		for text, info := range c.Unresolved {
 			s.held.AddUnresolved(text, info, s.db.LastLoad().Catalog)
 		}
-		s.held.Unresolved.MayCallNextval = s.held.Unresolved.MayCallNextval || c.class.Nextval
-		s.held.Unresolved.CatalogLoad, s.held.Unresolved.AddedInTxn = max(s.held.Unresolved.CatalogLoad, c.resolvingLoad), s.held.Unresolved.AddedInTxn || len(c.unresolved) > 0
+		s.held.Unresolved.MayCallNextval = s.held.Unresolved.MayCallNextval || c.Class.Nextval
+		s.held.Unresolved.CatalogLoad, s.held.Unresolved.AddedInTxn = max(s.held.Unresolved.CatalogLoad, c.ResolvingLoad), s.held.Unresolved.AddedInTxn || len(c.Unresolved) > 0
 	}
 	u := s.held.Unresolved
 	if u == nil || !u.AddedInTxn || s.txn.IsOnServer() {
@@ -132,7 +97,7 @@ func (s *session) updateStateAfterCatalogReload() error {
 	}
 	s.held.RecheckPins = true
 	err := s.queryAfterBatch(func() error {
-		s.cycle.ReadyStatus, s.cycle.hasExecute, s.cycle.class.Resets = wire.Idle, true, class.Resets
+		s.req.ReadyStatus, s.req.HasExecute, s.req.Class.Resets = wire.Idle, true, class.Resets
 		s.settings.Dirty = route.Union(class.Sets, route.AnySetting)
 		return s.refreshSettings()
 	})

@@ -127,7 +127,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 		s.queuedForLeader = int32(node)
 	}
 	request, start := s.poolRequest(), s.loop.Clock()
-	if s.defaultsUse == setting.ReadsDefaults && !s.onShortcut() {
+	if s.req.DefaultsUse == setting.ReadsDefaults && !s.onShortcut() {
 		s.addStartupSettingsToRequest(&request)
 	}
 	s.applyReadAcquireOptions(&request)

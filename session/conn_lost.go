@@ -19,7 +19,7 @@ import (
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	s.front.Out.Reset(s.held.Conn)
 	s.releaseServerWriteBuffer()
-	s.cycle.ExpectSyncAfterProxyError(0)
+	s.req.ExpectSyncAfterProxyError(0)
 	s.abandonPendingMessages()
 	s.discardConn()
 	return syncErr.cause
@@ -29,22 +29,22 @@ func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 // during a query that the proxy had appended to the batch. The WAL position of the batch's writes
 // is then taken from a later health check of the leader.
 func (s *session) handleConnLossInFollowUpQuery() {
-	if s.cycle.mayCommit {
+	if s.req.MayCommit {
 		s.token.RecordWrite(s.held.Conn.Node)
 	} else {
 		s.recordRead()
 	}
-	s.cycle.ConsumeBatch(&s.front.In)
+	s.req.ConsumeBatch(&s.front.In)
 	s.releaseServerWriteBuffer()
-	s.pinConnForSessionState(&s.cycle.class) // state that the batch has created ends the session, after the response
+	s.req.RecordPins(&s.req.Class) // state that the batch has created ends the session, after the response
 	s.discardConn()
 }
 
 // handleConnLossAfterResponse handles a connection that was lost after the whole response had been
 // forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
-	s.txn.FinishBatch(s.cycle.ReadyStatus, s.cycle.failed)
-	s.cycle.ConsumeBatch(&s.front.In)
+	s.txn.FinishBatch(s.req.ReadyStatus, s.req.Failed)
+	s.req.ConsumeBatch(&s.front.In)
 	s.releaseServerWriteBuffer()
 	if err := s.flushToClient(); err != nil {
 		return err
@@ -57,12 +57,12 @@ func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 // terminated it on purpose, session state was lost with the connection, or a message was only
 // partly forwarded.
 func (s *session) handleConnLossDuringBatch(l *connLostError) error {
-	c := &s.cycle
-	clientErr := newConnLossClientError(l.cause, c.fatalErr)
-	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
-	outcomeUnknown := s.held.OnLeader && c.SentToServer && !c.failed && !c.IsCopying() && s.txn.MayHaveCommitted(&c.class)
+	c := &s.req.Cycle
+	clientErr := newConnLossClientError(l.cause, c.FatalErr)
+	endsTxn := c.Class.Kind == route.Commit || c.Class.Kind == route.Rollback
+	outcomeUnknown := s.held.OnLeader && c.SentToServer && !c.Failed && !c.IsCopying() && s.txn.MayHaveCommitted(&c.Class)
 	timedOut := errors.Is(l.cause, errQueryTimeout) || errors.Is(l.cause, errTransactionTimeout)
-	if l.endsSession && c.fatalErr != nil && c.class.Kind != route.Commit && !c.class.Multi {
+	if l.endsSession && c.FatalErr != nil && c.Class.Kind != route.Commit && !c.Class.Multi {
 		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
 	}
 	if errors.Is(l.cause, errCommitUnconfirmed) {
@@ -83,8 +83,8 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 		s.recordRead() // record the node as read from, because the batch may have read or changed data there
 	}
 	if s.recordReportedCommit(); outcomeUnknown {
-		s.recordDDL(&c.class)
-		s.invalidateCatalogAfterDDL()
+		s.req.RecordDDL(&c.Class)
+		s.req.InvalidateCatalogAfterDDL()
 	}
 	midMessage := c.ServerBytesLeft > 0
 	if !timedOut { // a timeout has already been logged
@@ -92,7 +92,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 			"cause", l.cause, "told", clientErr.Code)
 	}
 	answered := c.Answered()
-	if c.responseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
+	if c.ResponseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
 		s.front.Out.Reset(s.held.Conn)
 		c.MarkResponsesDiscarded()
 		answered = 0

@@ -3,6 +3,7 @@ package session
 import (
 	"fmt"
 
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -50,8 +51,8 @@ var errTransactionBlock = &wire.Error{Code: sqlstate.FeatureNotSupported, Messag
 // beginsTxnInStatementMode reports whether the batch would begin a transaction block while the pool
 // mode is "statement". A BEGIN inside a multi-statement batch is detected only after the batch has
 // run.
-func (s *session) beginsTxnInStatementMode(b *batch) bool {
-	return s.poolMode == ModeStatement && (b.class.Kind == route.Begin || b.class.Kind == route.BeginReadOnly)
+func (s *session) beginsTxnInStatementMode(b *request.Batch) bool {
+	return s.poolMode == ModeStatement && (b.Class.Kind == route.Begin || b.Class.Kind == route.BeginReadOnly)
 }
 
 // newTxnInStatementModeError returns the error that ends a session which has opened a transaction block in
@@ -65,7 +66,7 @@ func newTxnInStatementModeError() error {
 // inTxnInStatementMode reports whether the batch has left a transaction block open in statement mode.
 // The session then ends instead of sending ReadyForQuery.
 func (s *session) inTxnInStatementMode() bool {
-	return s.poolMode == ModeStatement && s.cycle.ReadyStatus != wire.Idle && s.cycle.ReadyStatus != 0
+	return s.poolMode == ModeStatement && s.req.ReadyStatus != wire.Idle && s.req.ReadyStatus != 0
 }
 
 // resetAndReleaseConn runs DISCARD ALL on the connection of a session-mode client that has
@@ -79,14 +80,14 @@ func (s *session) resetAndReleaseConn() {
 	var state byte
 	err := s.runInternalQueries(func() error {
 		_, err := s.queryValue("DISCARD ALL")
-		state = s.cycle.InternalStatus
+		state = s.req.InternalStatus
 		return err
 	})
-	if err != nil || state != wire.Idle || s.cycle.failed {
+	if err != nil || state != wire.Idle || s.req.Failed {
 		return
 	}
 	s.held.Conn.Settings, s.held.Conn.Set = nil, nil
-	s.poolMode, s.cycle.hasExecute = ModeTransaction, true
+	s.poolMode, s.req.HasExecute = ModeTransaction, true
 	if s.keepOrReleaseConn(&route.Class{Reset: route.ResetDiscardAll}) != nil && s.held.Conn != nil {
 		s.discardConn()
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -16,14 +17,14 @@ import (
 const maxVacatedDatabases = 16
 
 // vacateDatabases closes the pooled connections that would make a statement of the batch fail.
-func (s *session) vacateDatabases(b *batch) error {
+func (s *session) vacateDatabases(b *request.Batch) error {
 	if s.txn.ServerStatus() == wire.Failed {
 		return nil
 	}
 	// The batch's class has only the first name. But it includes a statement that is prepared now and executed
 	// after a Flush, when no query can be added.
-	statements := []route.Class{s.cycle.class}
-	for class := range s.executedClasses(b) {
+	statements := []route.Class{s.req.Class}
+	for class := range s.req.ExecutedClasses(b) {
 		sameName := func(c route.Class) bool { return c.Empties == class.Empties }
 		if class.Empties != "" && len(statements) < maxVacatedDatabases && !slices.ContainsFunc(statements, sameName) {
 			statements = append(statements, class)
@@ -37,7 +38,7 @@ func (s *session) vacateDatabases(b *batch) error {
 		}
 		s.srv.pool.Vacate(s.held.Conn.Node, class.Empties)
 		if !class.Copies {
-			s.cycle.removedDatabases = append(s.cycle.removedDatabases, class.Empties)
+			s.req.RemovedDatabases = append(s.req.RemovedDatabases, class.Empties)
 		}
 	}
 	return nil
@@ -70,6 +71,6 @@ func buildDatabasePrivilegeQuery(name string, copies bool) string {
 		allowed += " OR datistemplate"
 	}
 	return "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_database WHERE (" + allowed + ") AND " +
-		`pg_catalog.replace(datname, E'\\', E'\\\\')::pg_catalog.bytea OPERATOR(pg_catalog.=) ` +
+		`pg_catalog.Replace(datname, E'\\', E'\\\\')::pg_catalog.bytea OPERATOR(pg_catalog.=) ` +
 		"pg_catalog.decode('" + hex.EncodeToString([]byte(name)) + "', 'hex')) THEN 'y' ELSE 'n' END"
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -43,14 +44,14 @@ type bufferedCursor struct {
 
 // mayUseBufferedCursor reports whether the batch may declare or use a cursor whose rows are stored
 // in the proxy.
-func (s *session) mayUseBufferedCursor(b *batch) bool {
-	return (len(s.cursors) > 0 || b.class.Opens && b.class.Kind != route.Read) && s.capture == nil
+func (s *session) mayUseBufferedCursor(b *request.Batch) bool {
+	return (len(s.cursors) > 0 || b.Class.Opens && b.Class.Kind != route.Read) && s.capture == nil
 }
 
 // serveBufferedCursor responds to a batch that declares, describes, fetches from or closes a cursor
 // whose rows are stored in the proxy. For any other batch it returns false; if that batch could use
 // the stored cursors, they are first recreated on the leader.
-func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
+func (s *session) serveBufferedCursor(b *request.Batch) (served bool, err error) {
 	s.startRequestTimer()
 	if c := s.findCursorBeingDescribed(); c != nil {
 		return true, s.sendCursorResponse(func(p []byte) []byte { return append(p, c.description...) })
@@ -81,13 +82,13 @@ func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 
 // batchMayAccessCursors reports whether the batch may use a cursor, or may change how a cursor's rows are
 // sent.
-func (s *session) batchMayAccessCursors(b *batch) bool {
-	if !b.complete || b.numStatements > 0 && (!sqltext.IsRead(b.class.Kind) || b.class.RunsUserCode()) {
+func (s *session) batchMayAccessCursors(b *request.Batch) bool {
+	if !b.Complete || b.NumStatements > 0 && (!sqltext.IsRead(b.Class.Kind) || b.Class.RunsUserCode()) {
 		return true
 	}
-	for i := range s.cycle.Steps {
-		st := &s.cycle.Steps[i]
-		switch body := s.stepBody(st); {
+	for i := range s.req.Steps {
+		st := &s.req.Steps[i]
+		switch body := s.req.StepBody(st); {
 		case st.Form == exchange.FormMalformed,
 			(st.Type == wire.Bind || st.Type == wire.Execute) && !bytes.HasPrefix(body, []byte{0}),
 			st.TargetType == 'P' && len(body) > 2:
@@ -100,11 +101,11 @@ func (s *session) batchMayAccessCursors(b *batch) bool {
 // findCursorBeingDescribed returns the buffered cursor if the batch does nothing but describe it. psycopg
 // sends such a batch after DECLARE.
 func (s *session) findCursorBeingDescribed() *bufferedCursor {
-	steps := s.cycle.Steps
+	steps := s.req.Steps
 	if len(steps) != 2 || steps[0].Type != wire.Describe || steps[0].TargetType != 'P' || steps[0].Form == exchange.FormMalformed || steps[1].Type != wire.Sync || steps[1].Size != wire.HeaderLen {
 		return nil
 	}
-	name, _, _ := wire.CString(s.stepBody(&steps[0])[1:])
+	name, _, _ := wire.CString(s.req.StepBody(&steps[0])[1:])
 	for _, c := range s.cursors {
 		if c.name == string(name) {
 			return c
@@ -124,11 +125,11 @@ type cursorRequest struct {
 }
 
 // parseCursorRequest parses the current batch as a cursorRequest, and reports whether it is one.
-func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
-	if b.class.Reason != route.ReasonCursor || s.settings.Syntax != sqltext.DefaultSyntax {
+func (s *session) parseCursorRequest(b *request.Batch) (r cursorRequest, ok bool) {
+	if b.Class.Reason != route.ReasonCursor || s.settings.Syntax != sqltext.DefaultSyntax {
 		return r, false
 	}
-	typ, body, rest := cutMessage(s.front.In.Bytes()[:b.size])
+	typ, body, rest := request.CutMessage(s.front.In.Bytes()[:b.Size])
 	switch {
 	case typ == wire.Query:
 		r.text, rest, _ = wire.CString(body)
@@ -136,10 +137,10 @@ func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
 		ok = len(rest) == 0
 	case typ == wire.Parse && bytes.HasPrefix(body, []byte{0}):
 		r.text, r.paramTypes, _ = wire.CString(body[1:])
-		typ, body, rest = cutMessage(rest)
+		typ, body, rest = request.CutMessage(rest)
 		r.bindTail, ok = bytes.CutPrefix(body, []byte{0, 0})
-		r.stmt, r.wantsDescription = s.cycle.Steps[0].Stmt, string(rest) == describePortalMessage+executeSyncMessages
-		ok = ok && typ == wire.Bind && (r.wantsDescription || string(rest) == executeSyncMessages) && requestsTextFormat(r.bindTail)
+		r.stmt, r.wantsDescription = s.req.Steps[0].Stmt, string(rest) == request.DescribePortalMessage+request.ExecuteSyncMessages
+		ok = ok && typ == wire.Bind && (r.wantsDescription || string(rest) == request.ExecuteSyncMessages) && requestsTextFormat(r.bindTail)
 	}
 	if !ok || r.stmt != nil && !s.settings.IsWellFormedParse(r.stmt.Body) || !s.settings.IsValidlyEncoded(r.text) {
 		return r, false
@@ -163,7 +164,7 @@ func requestsTextFormat(bind []byte) bool {
 
 // declareBufferedCursor runs the query of a DECLARE command as an ordinary read, and stores the
 // rows in the proxy. It returns false if the cursor must be declared on the leader instead.
-func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool, err error) {
+func (s *session) declareBufferedCursor(b *request.Batch, r *cursorRequest) (served bool, err error) {
 	bytesLeft := maxCursorBytes
 	for _, c := range s.cursors {
 		bytesLeft -= c.size
@@ -173,11 +174,11 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 	if s.db.Catalog().ApplyParameterTypes(&class, r.paramTypes); class.Kind != route.Read || !s.mayBufferCursor(b) {
 		return false, nil
 	}
-	request := wire.AppendParse(nil, "", slices.Concat(query, []byte{0}, r.paramTypes))
-	request = append(wire.AppendBindHead(request, nil, "", len(r.bindTail)), r.bindTail...)
-	request = append(request, describePortalMessage+"E\x00\x00\x00\x09\x00"...)
-	request = wire.AppendEmpty(binary.BigEndian.AppendUint32(request, maxCursorRows), wire.Sync)
-	result, err := s.runAndCaptureResponse(request, bytesLeft)
+	messages := wire.AppendParse(nil, "", slices.Concat(query, []byte{0}, r.paramTypes))
+	messages = append(wire.AppendBindHead(messages, nil, "", len(r.bindTail)), r.bindTail...)
+	messages = append(messages, request.DescribePortalMessage+"E\x00\x00\x00\x09\x00"...)
+	messages = wire.AppendEmpty(binary.BigEndian.AppendUint32(messages, maxCursorRows), wire.Sync)
+	result, err := s.runAndCaptureResponse(messages, bytesLeft)
 	switch {
 	case err != nil:
 		return false, err
@@ -200,10 +201,10 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 // mayBufferCursor reports whether the proxy may buffer a cursor's rows for this session. That
 // requires that the session's reads may go to followers, and that each value survives conversion to
 // text and back.
-func (s *session) mayBufferCursor(b *batch) bool {
+func (s *session) mayBufferCursor(b *request.Batch) bool {
 	style, _ := s.settings.LastReported("datestyle")
 	return !s.txn.IsOpen() && s.held.Conn == nil && s.poolMode == ModeTransaction && !s.readOnly &&
-		s.policy.Session.Level != placement.LevelLeader && !s.policy.Session.Advise && !s.noCursorBuffering && b.shownVariables == nil &&
+		s.policy.Session.Level != placement.LevelLeader && !s.policy.Session.Advise && !s.noCursorBuffering && b.ShownVariables == nil &&
 		len(s.cursors) < maxCursors && strings.HasPrefix(style, "ISO")
 }
 
@@ -241,7 +242,7 @@ func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, r
 }
 
 func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
-	s.cycle.ConsumeBatch(&s.front.In)
+	s.req.ConsumeBatch(&s.front.In)
 	s.front.Out.AppendMessage(s.held.Conn, appendResponse)
 	return s.sendReadyForQuery()
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -27,18 +28,18 @@ type capturedResponse struct {
 // the usual routing, retries and pinning. It returns the response instead of sending it to the
 // client. The client's current batch is saved and restored. The session must be outside a
 // transaction.
-func (s *session) runAndCaptureResponse(request []byte, limit int) (*capturedResponse, error) {
+func (s *session) runAndCaptureResponse(messages []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
-	in, savedCycle, unnamed := s.front.In, s.cycle.replace(cycle{}), s.statements.Unnamed
+	in, savedCycle, unnamed := s.front.In, s.req.Replace(request.Cycle{}), s.statements.Unnamed
 	s.front.In, s.statements.Unnamed, s.capture = wire.Buffer{}, nil, result
 	defer func() {
-		s.cycle.releaseBuffers(s.loopState)
-		s.cycle.replace(savedCycle)
+		s.req.ReleaseBuffers(&s.loopState.requests)
+		s.req.Replace(savedCycle)
 		s.front.In, s.statements.Unnamed, s.capture = in, unnamed, nil
 		s.front.Out.AppendMessage(s.held.Conn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
 	}()
-	s.front.In.Attach(request)
-	s.front.In.Filled(len(request))
+	s.front.In.Attach(messages)
+	s.front.In.Filled(len(messages))
 	return result, s.serveNextBatch()
 }
 

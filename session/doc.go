@@ -60,7 +60,7 @@
 //
 // # A read
 //
-//  1. readBatch reads the batch and classifies its statements. dispatchBatch chooses its policy, and calls serveRead
+//  1. Read reads the batch and classifies its statements. dispatchBatch chooses its policy, and calls serveRead
 //     if a follower may run it.
 //  2. chooseNodeForAttempt follows a readplan.Plan, which waits for a follower that has replayed the required position, or
 //     falls back as the policy says.

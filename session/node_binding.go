@@ -47,8 +47,8 @@ func (s *session) checkFollowerConn() error {
 	}
 	// A transaction that began on a standby stays read-only, so only a new one can write. Before its
 	// Sync has arrived, a batch may still begin one.
-	class := &s.cycle.class
-	mayBeginWrite := s.cycle.AwaitingSync || !sqltext.IsRead(class.Kind) && (class.Multi || class.Kind == route.Write && !s.txn.IsOnServer())
+	class := &s.req.Class
+	mayBeginWrite := s.req.AwaitingSync || !sqltext.IsRead(class.Kind) && (class.Multi || class.Kind == route.Write && !s.txn.IsOnServer())
 	if mayBeginWrite && !s.held.IsPromoted() {
 		if err := s.refreshStandbyStatus(); err != nil {
 			return err
@@ -76,17 +76,17 @@ func (s *session) refreshStandbyStatus() error {
 // needsReadOnlyGuard reports whether a read-only session is about to send a batch that may begin a
 // transaction and write. DISCARD ALL must be the first statement of its transaction.
 func (s *session) needsReadOnlyGuard() bool {
-	c := &s.cycle
-	return s.readOnly && !s.txn.IsOnServer() && !c.SentToServer && c.class.Reset != route.ResetDiscardAll &&
-		(c.AwaitingSync || !sqltext.IsRead(c.class.Kind) && (c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly))
+	c := &s.req.Cycle
+	return s.readOnly && !s.txn.IsOnServer() && !c.SentToServer && c.Class.Reset != route.ResetDiscardAll &&
+		(c.AwaitingSync || !sqltext.IsRead(c.Class.Kind) && (c.Class.Multi || c.Class.Kind == route.Write && !c.Class.SetsOnly))
 }
 
 // queueReadOnlyGuard makes the transaction read-only in which the next message of a read-only session
 // runs, in case its follower is promoted while the message is on its way. No Sync follows the guard,
 // so both share a transaction. It takes no snapshot, so the client can still choose the isolation level.
 func (s *session) queueReadOnlyGuard(next byte) {
-	if next == wire.Query && !s.cycle.class.Multi && s.held.ServerKeepsImplicitTxn() {
+	if next == wire.Query && !s.req.Class.Multi && s.held.ServerKeepsImplicitTxn() {
 		return // the guard's transaction would stay open, even if its Execute were suspended
 	}
-	s.cycle.Command("SET transaction_read_only = on")
+	s.req.Command("SET transaction_read_only = on")
 }

@@ -48,7 +48,7 @@ func (s *session) canRetryReadElsewhere(v *topology.View) bool {
 		return false
 	}
 	onShortcut := s.shortcut.stage == stageSent || s.shortcut.stage == stageSpeculating
-	retryable := onShortcut || s.waiter.Task != nil && s.cycle.retryable && s.cycle.responseHeld
+	retryable := onShortcut || s.waiter.Task != nil && s.req.Retryable && s.req.ResponseHeld
 	return retryable && (v.Leader != topology.NoLeader && !s.readOnly || readplan.HasAnyFollower(v, 0))
 }
 

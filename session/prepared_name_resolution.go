@@ -4,8 +4,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
-	"github.com/lsnproxy/lsnproxy/internal/txn"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -35,7 +33,7 @@ type tempCreation struct {
 
 // expireIfShadowed is called before st is queued in a batch that creates temporary objects. It makes a Bind
 // prepare its statement again, if one of them may have shadowed a name since the statement was prepared.
-func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreation) {
+func (s *session) expireIfShadowed(conn *backend.Conn, st *exchange.Step, last *tempCreation) {
 	if last.at == 0 || st.Type == wire.Query { // an earlier part of the batch may have created one
 		*last = tempCreation{at: backend.Tick()}
 	}
@@ -45,37 +43,25 @@ func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreat
 	if st.Stmt != last.stmt {
 		conn.Statements.ExpireIfBefore(st.Stmt.ID, last.at)
 	}
-	if s.classifyStatement(st.Stmt).Temporary {
+	if s.req.ClassifyStatement(st.Stmt).Temporary {
 		*last = tempCreation{at: backend.Tick(), stmt: st.Stmt}
 	}
-}
-
-// mayHaveTempObjects reports whether the session may have temporary objects.
-func (s *session) mayHaveTempObjects() bool {
-	return s.txn.MayHave(txn.TempObjects) || s.held.Pins&route.PinTemporary != 0
-}
-
-// mayAffectLaterParsing reports whether a statement of this class may change how later statements of
-// the same transaction are parsed, so that the same text means something different than in other
-// sessions.
-func mayAffectLaterParsing(class *route.Class) bool {
-	return class.Local || class.Constants || class.Sets != "" || class.Schema || class.Temporary
 }
 
 // queueParse queues a Parse of st.stmt on conn. If the statement is already prepared there, it
 // queues a Close first. It also queues a Describe to learn or check the statement's types.
 // Other sessions trust the copy without a check of their own.
-func (s *session) queueParse(conn *backend.Conn, st step) {
+func (s *session) queueParse(conn *backend.Conn, st exchange.Step) {
 	stmt := st.Stmt
 	if conn.Statements.Has(stmt.ID) {
-		s.cycle.CloseStatement(stmt.Name, step{Stmt: stmt})
+		s.req.CloseStatement(stmt.Name, exchange.Step{Stmt: stmt})
 	} else {
 		s.evictOldestStatement(conn)
 	}
 	conn.Statements.Add(stmt.ID)
 	if st.Action != exchange.ActionConsume {
-		s.cycle.Out = wire.AppendParse(s.cycle.Out, stmt.Name, stmt.Body)
-		s.cycle.Track(st)
+		s.req.Out = wire.AppendParse(s.req.Out, stmt.Name, stmt.Body)
+		s.req.Track(st)
 		s.queueDescribe(stmt.Name, st)
 		return
 	}
@@ -95,5 +81,5 @@ func (s *session) handleChangedTypes(stmt *prepared.Statement, name, params, res
 	own := s.statements.Registry().Acquire(stmt.ParseContext, stmt.Settings, stmt.Body, s.db.ChangeCount())
 	own.StoreTypes(params, result, s.held.Conn.DatabaseOID, s.statements.Len())
 	s.statements.Remember(name, own)
-	s.statements.SetParsedAt(name, s.cycle.parsedAt)
+	s.statements.SetParsedAt(name, s.req.ParsedAt)
 }

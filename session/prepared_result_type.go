@@ -14,20 +14,20 @@ import (
 // if it needs a check. No later message is sent before the response has arrived.
 func (s *session) queueResultTypeCheck(name string, stmt *prepared.Statement) {
 	if stmt.NeedsTypeCheck(s.db.ChangeCount()) {
-		s.cycle.CheckResultType(name, stmt)
+		s.req.CheckResultType(name, stmt)
 	}
 }
 
 // queueDescribe queues an internal Describe to get a statement's types after the client's Parse. name is the
 // statement's name on the server.
-func (s *session) queueDescribe(name string, parse step) {
-	s.cycle.DescribeStatement(name, step{Stmt: parse.Stmt, Name: parse.Name})
+func (s *session) queueDescribe(name string, parse exchange.Step) {
+	s.req.DescribeStatement(name, exchange.Step{Stmt: parse.Stmt, Name: parse.Name})
 }
 
 // recordTypes stores a statement's types when the RowDescription or NoData for its Describe arrives. It
 // returns false if st awaits another response.
-func (s *session) recordTypes(st *step, msg []byte) (done bool) {
-	stmt, description := st.Stmt, s.cycle.ParamDescription
+func (s *session) recordTypes(st *exchange.Step, msg []byte) (done bool) {
+	stmt, description := st.Stmt, s.req.ParamDescription
 	if stmt.Unnamed && st.Action != exchange.ActionConsume && !stmt.KeepsTypes() {
 		return true
 	}
@@ -36,7 +36,7 @@ func (s *session) recordTypes(st *step, msg []byte) (done bool) {
 	switch changed := !stmt.StoreTypes(params, result, s.held.Conn.DatabaseOID, s.statements.Len()) && stmt.Analyzed; {
 	case changed && st.Purpose == exchange.PurposeCheckResultType:
 		s.ensureServerWriteBuffer()
-		s.cycle.FailResultTypeCheck()
+		s.req.FailResultTypeCheck()
 		return false
 	case changed && !stmt.Unnamed:
 		s.handleChangedTypes(stmt, st.Name, params, result)

@@ -6,6 +6,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
@@ -22,36 +23,20 @@ import (
 // The original role is only a fallback, because under another role a server may resolve the names again.
 // A copy that a session has used under other settings is reserved for such uses by that session.
 
-// acquireStatementForParse returns the statement for a client's Parse under a new name. followsSet is true
-// if the server must be asked for the settings that decide its constants and its encoding.
-func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *prepared.Statement, followsSet bool) {
-	c, key, settings := &s.cycle, s.statementSharingKey(), s.settings.CurrentAtParse()
-	followsExecute := c.hasExecute || c.HasQueuedExecute()
-	mayDiffer := s.txn.MayHave(txn.LocalSettings) || settings != s.settings.Current.AtParse || followsExecute && (clientsettings.MaySetConstants(&b.class) || clientsettings.MaySetConstants(&c.class))
-	followsSet = mayDiffer && (prepared.DependsOnConstantSettings(text) || !sqltext.IsASCII(text)) ||
-		followsExecute && (clientsettings.MaySet(&b.class, "client_encoding") || clientsettings.MaySet(&c.class, "client_encoding"))
-	if followsSet || key != s.settings.ParseContext || settings != s.settings.Current.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
-		// Even within the session, the text may mean something else than at its last Parse.
-		stmt = s.statements.Registry().AcquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
-		return stmt, followsSet && stmt.Analyzed
-	}
-	return s.statements.Registry().Acquire(key+mark, settings, body, s.db.ChangeCount()), false
-}
-
 var parseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
 
 // queueParseSettingsQuery asks the server for the settings under which it has just prepared stmt.
 func (s *session) queueParseSettingsQuery(stmt *prepared.Statement) {
-	s.cycle.OpenPortal(parseSettingsQuery)
-	s.cycle.Execute(exchange.InternalName, 0, step{Result: exchange.ResultParseSettings, Stmt: stmt})
-	s.cycle.ClosePortal(exchange.InternalName, step{})
+	s.req.OpenPortal(parseSettingsQuery)
+	s.req.Execute(exchange.InternalName, 0, exchange.Step{Result: exchange.ResultParseSettings, Stmt: stmt})
+	s.req.ClosePortal(exchange.InternalName, exchange.Step{})
 }
 
 // mayAnalyzeWithOtherSettings reports whether a message that is queued now may give the connection's
 // copy of stmt other constants than its first Parse did. Any Bind or Describe can, because a server
 // analyzes a statement again after an invalidation, such as by ANALYZE.
 func (s *session) mayAnalyzeWithOtherSettings(stmt *prepared.Statement) bool {
-	return stmt.HasConstants && (s.txn.MayHave(txn.Constants) || s.cycle.class.Constants && s.cycle.HasQueuedExecute() || s.settings.HasOtherConstants(stmt))
+	return stmt.HasConstants && (s.txn.MayHave(txn.Constants) || s.req.Class.Constants && s.req.HasQueuedExecute() || s.settings.HasOtherConstants(stmt))
 }
 
 // settingsToRestore returns the settings of the first Parse of stmt that a Parse which is queued now may
@@ -61,7 +46,7 @@ func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf [
 	if stmt.Settings == nil { // for example, one of the proxy's own statements
 		return nil, nil
 	}
-	class, followsExecute := &s.cycle.class, s.cycle.HasQueuedExecute()
+	class, followsExecute := &s.req.Class, s.req.HasQueuedExecute()
 	add := func(names ...string) {
 		for _, name := range names {
 			restore = append(restore, s.settings.ParseSetting(stmt.Settings, name))
@@ -81,10 +66,10 @@ func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf [
 	if s.mayAnalyzeWithOtherSettings(stmt) || stmt.HasConstants && followsExecute && clientsettings.MaySetConstants(class) {
 		add(route.ConstantSettings...)
 	}
-	if s.cycle.restoresRole && s.settings.HasChangedSince(stmt, "session_authorization") {
+	if s.req.RestoresRole && s.settings.HasChangedSince(stmt, "session_authorization") {
 		add("session_authorization")
 	}
-	if s.cycle.restoresRole {
+	if s.req.RestoresRole {
 		add("role")
 	}
 	if restore == nil || !s.txn.MayHave(txn.LocalSettings) && !(followsExecute && txn.MaySetLocalSettings(class)) {
@@ -98,21 +83,21 @@ func (s *session) settingsToRestore(stmt *prepared.Statement) (restore, onlyIf [
 
 // queueParseWithOriginalSettings queues the internal Parse st under the given statement name. If the
 // settings may have changed since the client's Parse, they are restored around it.
-func (s *session) queueParseWithOriginalSettings(name string, st step) {
+func (s *session) queueParseWithOriginalSettings(name string, st exchange.Step) {
 	restore, onlyIf := s.settingsToRestore(st.Stmt)
 	if restore != nil {
-		s.cycle.OpenPortal(setting.SwapQuery(restore, onlyIf))
-		s.cycle.Execute(exchange.InternalName, len(restore), step{})
+		s.req.OpenPortal(setting.SwapQuery(restore, onlyIf))
+		s.req.Execute(exchange.InternalName, len(restore), exchange.Step{})
 	}
-	s.cycle.Parse(name, st.Stmt.ParseBody(s.held.Conn.DatabaseOID), st)
+	s.req.Parse(name, st.Stmt.ParseBody(s.held.Conn.DatabaseOID), st)
 	if onConn := &s.held.Conn.Statements; onConn.Own == nil {
 		s.queueResultTypeCheck(name, st.Stmt)
 	} else { // the client may never use the statement, and must still be able to deallocate it
 		onConn.Unchecked[name] = struct{}{}
 	}
 	if restore != nil {
-		s.cycle.Execute(exchange.InternalName, 0, step{})
-		s.cycle.ClosePortal(exchange.InternalName, step{})
+		s.req.Execute(exchange.InternalName, 0, exchange.Step{})
+		s.req.ClosePortal(exchange.InternalName, exchange.Step{})
 	}
 }
 
@@ -123,7 +108,7 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 //     a SELECT. If that ran in the same implicit transaction, a CALL could not COMMIT on PostgreSQL 18.
 //   - The session's role has changed. If the current role lacks USAGE on a schema, the original role is tried.
 func (s *session) prepareFirstStatement() error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	if s.txn.ServerStatus() == wire.Failed || len(c.Unsent()) == 0 || s.held.Conn.Statements.Own != nil {
 		return nil
 	}
@@ -131,7 +116,7 @@ func (s *session) prepareFirstStatement() error {
 	if st.Type != wire.Bind && st.Type != wire.Describe || st.Stmt == nil || !s.settings.HasChangedSince(st.Stmt, setting.ParserSettings...) {
 		return nil
 	}
-	if !s.settings.HasOtherRole(st.Stmt) && (s.txn.IsOnServer() || sqltext.IsRead(c.class.Kind)) || s.isPreparedOnConn(st.Stmt, st.Name) {
+	if !s.settings.HasOtherRole(st.Stmt) && (s.txn.IsOnServer() || sqltext.IsRead(c.Class.Kind)) || s.isPreparedOnConn(st.Stmt, st.Name) {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
@@ -147,14 +132,14 @@ func (s *session) prepareFirstStatement() error {
 // prepareUnderEitherRole runs the Parse of stmt that queue appends. If the current role lacks a privilege,
 // it tries again under the role of the first Parse. Errors are ignored.
 func (s *session) prepareUnderEitherRole(stmt *prepared.Statement, queue func()) error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	c.ErrorResponse = nil
 	err := s.queryIgnoringErrors(queue)
 	if err != nil || !s.settings.HasOtherRole(stmt) || !c.FailedWith(sqlstate.InsufficientPrivilege) {
 		return err
 	}
-	c.restoresRole = true
-	defer func() { c.restoresRole = false }()
+	c.RestoresRole = true
+	defer func() { c.RestoresRole = false }()
 	return s.queryIgnoringErrors(queue)
 }
 
@@ -163,11 +148,11 @@ func (s *session) prepareUnderEitherRole(stmt *prepared.Statement, queue func())
 // Describe does not, so adding a Parse to the batch would make a later SET TRANSACTION fail. If
 // anything is prepared, the internal queries in preQueries run first. It returns the queries that
 // have not run.
-func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]string, error) {
-	if s.txn.IsOnServer() || b.complete && !s.cycle.class.Multi {
+func (s *session) prepareDescribedStatements(b *request.Batch, preQueries []string) ([]string, error) {
+	if s.txn.IsOnServer() || b.Complete && !s.req.Class.Multi {
 		return preQueries, nil
 	}
-	c, connStmts := &s.cycle, &s.held.Conn.Statements
+	c, connStmts := &s.req.Cycle, &s.held.Conn.Statements
 	for i := range c.Unsent() {
 		st := &c.Unsent()[i]
 		switch {

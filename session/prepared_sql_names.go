@@ -7,7 +7,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
-	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -26,10 +25,10 @@ import (
 // does. It makes those statements available on the connection under the client's names. It must run
 // before the batch's messages are translated for the server.
 func (s *session) prepareStatementsReferencedInSQL() error {
-	if s.cycle.class.Prepared == route.PreparedNone || s.txn.ServerStatus() == wire.Failed {
+	if s.req.Class.Prepared == route.PreparedNone || s.txn.ServerStatus() == wire.Failed {
 		return nil
 	}
-	class := s.cycle.class // a copy, because internal queries replace s.cycle
+	class := s.req.Class // a copy, because internal queries replace s.req.Cycle
 	clientNames := s.held.Conn.Statements.Own
 	known := s.statements.Named(class.Name) != nil
 	switch _, onConn := clientNames[class.Name]; {
@@ -53,7 +52,7 @@ func (s *session) prepareStatementsReferencedInSQL() error {
 		if !reserved && !known {
 			return nil
 		}
-		if !s.cycle.hasExecute {
+		if !s.req.HasExecute {
 			return nil
 		}
 		if !reserved {
@@ -77,52 +76,15 @@ func (s *session) prepareForSQLExecute(name string) error {
 	var errResponse []byte
 	err := s.queryBeforeBatch(func() error {
 		err := s.queryIgnoringErrors(func() { s.queueParseWithClientName(s.held.Conn, name, stmt) })
-		errResponse = s.cycle.ErrorResponse
+		errResponse = s.req.ErrorResponse
 		return err
 	})
-	for i := range s.cycle.Unsent() {
-		if st := &s.cycle.Unsent()[i]; st.Type == wire.Query {
+	for i := range s.req.Unsent() {
+		if st := &s.req.Unsent()[i]; st.Type == wire.Query {
 			st.ErrorOverride = errResponse
 		}
 	}
 	return err
-}
-
-// manyStatements is how many statements a session examines before it lets other sessions run.
-const manyStatements = 100
-
-// mergeClassesOfExecuteTargets extends the classification c of an SQL EXECUTE with the effects of the
-// protocol-level prepared statements that it may run. Those statements can be any SQL command.
-func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
-	switch c.Prepared {
-	case route.PreparedExecute:
-		if st := s.lookupStatement([]byte(c.Name)); st != nil {
-			s.mergeClassOfExecuteTarget(c, st)
-		}
-	case route.PreparedAny:
-		for _, st := range s.statements.All() {
-			s.mergeClassOfExecuteTarget(c, st)
-		}
-		if s.statements.Len() > manyStatements { // one batch can need this thousands of times
-			s.waiter.Yield()
-		}
-	}
-}
-
-// mergeClassOfExecuteTarget adds the effects of the prepared statement st to c, the classification of an
-// SQL EXECUTE that runs st.
-func (s *session) mergeClassOfExecuteTarget(c *route.Class, st *prepared.Statement) {
-	executed := sqltext.Unreadable // assumed if st cannot be classified or is itself an EXECUTE
-	if s.settings.Syntax == sqltext.DefaultSyntax {
-		if k := st.Classify(s.db.CatalogOrBuiltin()).Class; k.Prepared != route.PreparedExecute {
-			executed = k
-		}
-	}
-	single := !c.Multi && executed.Pin|executed.Frees == route.PinNone && !executed.CopyIn && !executed.Schema && !executed.Drop && executed.Sets == "" && executed.Prepared == route.PreparedNone &&
-		executed.Reason != route.ReasonTransaction && executed.Reason != route.ReasonSavepoint
-	if *c = c.Running(executed); single { // the EXECUTE succeeds or fails as a whole, like any single command
-		c.Multi = false
-	}
 }
 
 // prepareEmptyStatement prepares an empty statement under the client's name, for DEALLOCATE to drop.
@@ -131,15 +93,15 @@ func (s *session) prepareEmptyStatement(name string) error {
 	s.ensureServerWriteBuffer()
 	s.queueCloseOfPlaceholder()
 	s.held.Conn.Statements.Placeholder = name
-	s.cycle.Parse(name, []byte{0, 0, 0}, step{})
-	s.cycle.Sync()
+	s.req.Parse(name, []byte{0, 0, 0}, exchange.Step{})
+	s.req.Sync()
 	return s.awaitInternalResponses()
 }
 
 // queueCloseOfPlaceholder closes the empty statement that a failed DEALLOCATE has left, if any.
 func (s *session) queueCloseOfPlaceholder() {
 	if name := s.held.Conn.Statements.Placeholder; name != "" {
-		s.cycle.CloseStatement(name, step{})
+		s.req.CloseStatement(name, exchange.Step{})
 	}
 }
 
@@ -148,7 +110,7 @@ func (s *session) queueCloseOfPlaceholder() {
 // tried again when it is used.
 func (s *session) useClientStatementNames() error {
 	return s.queryBeforeBatch(func() error {
-		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.cycle.Sync) })
+		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.req.Sync) })
 		for name, stmt := range s.statements.All() {
 			// in a transaction, one failed Parse makes the later ones fail
 			if _, ok := s.held.Conn.Statements.Own[name]; !ok && err == nil && (s.txn.ServerStatus() == wire.InTx || s.settings.HasOtherRole(stmt)) {
@@ -167,11 +129,11 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 		s.queueQuery("SAVEPOINT lsnproxy_names")
 	}
 	queue()
-	s.cycle.Sync()
+	s.req.Sync()
 	if err := s.awaitInternalResponses(); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
 	}
-	if s.cycle.InternalStatus == wire.Failed {
+	if s.req.InternalStatus == wire.Failed {
 		if _, err := s.queryValue("ROLLBACK TO SAVEPOINT lsnproxy_names"); err != nil {
 			return err
 		}
@@ -185,19 +147,19 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 // callback after each Parse, so that the caller can isolate errors with a Sync. In the middle of a
 // pipeline no Sync can be added, so one failed Parse makes the pipeline fail.
 func (s *session) queueStatementsUnderClientNames(sync func()) {
-	stmts := s.cycle.NamedStatements(&s.statements)
+	stmts := s.req.NamedStatements(&s.statements)
 	s.held.SetPins(s.held.Pins | route.PinPrepared)
 	s.held.RecheckPins = true
-	var closing step
+	var closing exchange.Step
 	if s.held.Conn.Statements.Own == nil {
 		closing.NameChange = exchange.NamesExposed
 	}
-	s.cycle.CloseStatement(prepared.Scratch.Name, closing)
+	s.req.CloseStatement(prepared.Scratch.Name, closing)
 	if closing.NameChange == exchange.NamesExposed {
 		s.queueCloseOfPlaceholder()
 	}
 	for _, id := range s.held.Conn.Statements.Expose() {
-		s.cycle.CloseStatement(prepared.NameOf(id), step{Stmt: &prepared.Statement{ID: id}})
+		s.req.CloseStatement(prepared.NameOf(id), exchange.Step{Stmt: &prepared.Statement{ID: id}})
 	}
 	for _, name := range s.namesInParseOrder(stmts) {
 		if _, onConn := s.held.Conn.Statements.Own[name]; !onConn {
@@ -223,14 +185,14 @@ func (s *session) namesInParseOrder(stmts map[string]*prepared.Statement) []stri
 
 // queueParseWithClientName queues an internal Parse of stmt under the client's name.
 func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt *prepared.Statement) {
-	s.queueParseWithOriginalSettings(name, step{Name: name, Stmt: stmt})
+	s.queueParseWithOriginalSettings(name, exchange.Step{Name: name, Stmt: stmt})
 	conn.Statements.Own[name] = struct{}{}
 }
 
 // queueMessageWithClientStatementName queues one client message for a connection on which statements are
 // prepared under the client's own names. The message is forwarded unchanged, and the server
 // resolves the name.
-func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *step, msg []byte) {
+func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *exchange.Step, msg []byte) {
 	connStmts := &conn.Statements
 	usesStatement := st.Type == wire.Bind || st.Type == wire.Describe && st.TargetType == 'S'
 	st.NameChange = exchange.NamesUnchanged // an earlier attempt to run the batch may have set the field
@@ -240,7 +202,7 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 	case st.Type == wire.Parse:
 		if st.Form == exchange.FormDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.Stmt, st.Form = s.statements.Registry().Acquire(s.statementSharingKey(), s.settings.Current.AtParse, body, s.db.ChangeCount()), exchange.FormNormal
+			st.Stmt, st.Form = s.statements.Registry().Acquire(s.req.StatementSharingKey(), s.settings.Current.AtParse, body, s.db.ChangeCount()), exchange.FormNormal
 		}
 		if _, exists := connStmts.Own[st.Name]; !exists {
 			st.NameChange = exchange.NameAdded
@@ -260,18 +222,12 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 		if _, ok := connStmts.Own[st.Name]; !ok {
 			s.queueParseWithClientName(conn, st.Name, st.Stmt)
 		}
-		if _, unchecked := connStmts.Unchecked[st.Name]; unchecked && !s.cycle.HasPendingParse(st.Name) {
+		if _, unchecked := connStmts.Unchecked[st.Name]; unchecked && !s.req.HasPendingParse(st.Name) {
 			delete(connStmts.Unchecked, st.Name)
 			s.queueResultTypeCheck(st.Name, st.Stmt)
 		}
 	}
-	s.cycle.Out = append(s.cycle.Out, msg...)
-}
-
-// batchMayDeallocate reports whether the batch runs code that may deallocate prepared statements in
-// a way that the classifier cannot see.
-func (s *session) batchMayDeallocate() bool {
-	return s.batchHasUnclassifiedStatements() || s.cycle.class.Dynamic
+	s.req.Out = append(s.req.Out, msg...)
 }
 
 // prepareMarkerToDetectDeallocateAll prepares an empty marker statement on conn. If the marker is gone after
@@ -288,7 +244,7 @@ func (s *session) prepareMarkerToDetectDeallocateAll(conn *backend.Conn) {
 // is so only right after a batch that may have run DEALLOCATE ALL. The check is a query, so running it earlier could
 // prevent the client from setting the isolation level.
 func (s *session) checksMarkerInTxn() bool {
-	return s.sentinelPending && s.batchMayDeallocate() && !s.cycle.class.Multi
+	return s.sentinelPending && s.req.MayDeallocate() && !s.req.Class.Multi
 }
 
 // detectDeallocateAll checks whether the marker statement that was prepared before the batch

@@ -4,6 +4,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -13,7 +14,7 @@ import (
 // The input is COPY data, part of a message that is too long to buffer, or further messages of a
 // batch that was forwarded before it was complete.
 func (s *session) forwardClientInput() error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	if s.front.In.Len() == 0 || s.hasPartialMessage() {
 		if err := s.front.GrowAndRead(s.clientBytesNeeded()); err != nil {
 			return err
@@ -27,7 +28,7 @@ func (s *session) forwardClientInput() error {
 	switch {
 	case c.ClientBytesLeft > 0:
 		n := min(c.ClientBytesLeft, s.front.In.Len())
-		s.cycle.Out = append(s.cycle.Out, s.front.In.Bytes()[:n]...)
+		s.req.Out = append(s.req.Out, s.front.In.Bytes()[:n]...)
 		c.ClientBytesLeft -= n
 		s.scanLongQueryChunk(s.front.In.Bytes()[:n])
 		s.front.In.Consume(n)
@@ -52,9 +53,9 @@ func (s *session) forwardClientInput() error {
 func (s *session) clientBytesNeeded() int {
 	typ, size, ok, _ := wire.Header(s.front.In.Bytes())
 	switch {
-	case !ok || s.cycle.ClientBytesLeft > 0 || s.front.BytesToSkip > 0 || s.cycle.IsCopying():
+	case !ok || s.req.ClientBytesLeft > 0 || s.front.BytesToSkip > 0 || s.req.IsCopying():
 		return wire.HeaderLen
-	case s.mustStreamMessage(s.front.In.Bytes(), typ, size):
+	case s.req.MustStream(s.front.In.Bytes(), typ, size):
 		return min(size, longMessagePrefix)
 	}
 	return size
@@ -66,26 +67,26 @@ const longMessagePrefix = BufferSize / 2
 
 // forwardRestOfBatch forwards the newly buffered messages of a batch whose Sync has not arrived yet.
 func (s *session) forwardRestOfBatch() error {
-	var b batch
+	var b request.Batch
 	flush := false
-	for !b.complete && !flush {
-		data := s.front.In.Bytes()[b.size:]
+	for !b.Complete && !flush {
+		data := s.front.In.Bytes()[b.Size:]
 		typ, size, ok, err := exchange.ClientHeader(data)
-		if exchange.MustFollowEarlierMessages(typ, ok, err) && !s.cycle.IsSkipping() && s.cycle.HasPending() {
+		if exchange.MustFollowEarlierMessages(typ, ok, err) && !s.req.IsSkipping() && s.req.HasPending() {
 			flush = true
 			break
 		}
 		if err != nil {
 			return err
 		}
-		if flush = s.cycle.IsFull(); flush || ok && b.mustBeCutBefore(typ) {
+		if flush = s.req.IsFull(); flush || ok && b.MustBeCutBefore(typ) {
 			break
 		}
-		if stream := ok && s.mustStreamMessage(data, typ, size); stream || !ok || size > len(data) {
-			if !stream || b.size > 0 || len(data) < min(size, longMessagePrefix) {
+		if stream := ok && s.req.MustStream(data, typ, size); stream || !ok || size > len(data) {
+			if !stream || b.Size > 0 || len(data) < min(size, longMessagePrefix) {
 				break
 			}
-			if s.cycle.IsSkipping() || exchange.IsCopyMessage(typ) {
+			if s.req.IsSkipping() || exchange.IsCopyMessage(typ) {
 				s.front.BytesToSkip = size
 				s.front.DiscardSkipped()
 				return nil
@@ -93,31 +94,31 @@ func (s *session) forwardRestOfBatch() error {
 			return s.forwardLongMessage(typ, size)
 		}
 		switch {
-		case s.cycle.IsSkipping() && typ != wire.Sync && typ != wire.Terminate:
-			b.size += size
-			s.front.In.Consume(b.size) // after an error, the server would ignore the message too
-			b.size = 0
+		case s.req.IsSkipping() && typ != wire.Sync && typ != wire.Terminate:
+			b.Size += size
+			s.front.In.Consume(b.Size) // after an error, the server would ignore the message too
+			b.Size = 0
 		case typ == wire.Flush && size == wire.HeaderLen:
-			b.size += size
-			flush, s.cycle.OutputIsDue = true, true
+			b.Size += size
+			flush, s.req.OutputIsDue = true, true
 		default:
-			if err := s.addMessage(&b, typ, data[:size]); err != nil {
+			if err := s.req.AddMessage(&b, typ, data[:size]); err != nil {
 				return err
 			}
 		}
 	}
-	s.cycle.needsClientNames = b.class.Prepared > route.PreparedEnds && s.held.Conn.Statements.Own == nil
-	s.mergeClassIntoRunningBatch(b.class, b.numStatements)
+	s.req.NeedsClientNames = b.Class.Prepared > route.PreparedEnds && s.held.Conn.Statements.Own == nil
+	s.mergeClassIntoRunningBatch(b.Class, b.NumStatements)
 	s.queueUnsentMessages(s.held.Conn, nil)
-	if s.cycle.forwardedBytes += b.size; s.cycle.forwardedBytes >= longBatchPeriod && !b.complete {
+	if s.req.ForwardedBytes += b.Size; s.req.ForwardedBytes >= longBatchPeriod && !b.Complete {
 		s.dropCompletedSteps()
-		s.cycle.forwardedBytes, flush = 0, true // the Flush completes the remaining steps before the next call
+		s.req.ForwardedBytes, flush = 0, true // the Flush completes the remaining steps before the next call
 	}
-	if flush || !b.complete && s.cycle.IsFull() {
-		s.cycle.Flush()
+	if flush || !b.Complete && s.req.IsFull() {
+		s.req.Flush()
 	}
-	s.front.In.Consume(b.size)
-	s.cycle.AwaitingSync = !b.complete
+	s.front.In.Consume(b.Size)
+	s.req.AwaitingSync = !b.Complete
 	s.respondToProxyHandledMessages()
 	return s.flushUnlessEarly()
 }
@@ -128,17 +129,17 @@ func (s *session) forwardRestOfBatch() error {
 func (s *session) forwardLongMessage(typ byte, size int) error {
 	data := s.front.In.Bytes()
 	data = data[:min(size, len(data))]
-	s.cycle.forwardedBytes += size
-	st := step{Type: typ}
+	s.req.ForwardedBytes += size
+	st := exchange.Step{Type: typ}
 	class := sqltext.Unreadable
 	rest := data
 	switch typ {
 	case wire.Query, wire.FunctionCall:
 		st.SetsUnnamed, st.Form = typ == wire.Query, exchange.FormMaybeUnreadable
-		s.cycle.AwaitingSync = false
+		s.req.AwaitingSync = false
 		class.Pin = route.PinNone
 		if typ == wire.Query {
-			st.Query = s.statsEntryForUnparsableSQL()
+			st.Query = s.loopState.counts.Queries.Unparsable(s.connSpec.login.Database)
 		}
 	case wire.Parse:
 		name, after, ok := wire.CString(data[wire.HeaderLen:])
@@ -147,11 +148,11 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		}
 		// With the client's names on the connection, the server itself finds a name in use. After a
 		// DEALLOCATE in this batch, the name may be free.
-		if len(name) > 0 && s.lookupStatement(name) != nil && s.held.Conn.Statements.Own == nil && s.cycle.class.Reset < route.ResetDeallocate {
-			st.Form, st.Name, st.Stmt, class = exchange.FormDuplicateName, string(name), prepared.Scratch, malformedClass
-			s.cycle.ParseAsScratch([]byte{0, 0, 0}) // so that the server finds the name in use
+		if len(name) > 0 && s.req.LookupStatement(name) != nil && s.held.Conn.Statements.Own == nil && s.req.Class.Reset < route.ResetDeallocate {
+			st.Form, st.Name, st.Stmt, class = exchange.FormDuplicateName, string(name), prepared.Scratch, request.MalformedClass
+			s.req.ParseAsScratch([]byte{0, 0, 0}) // so that the server finds the name in use
 			rest = after
-			s.cycle.Out = wire.AppendParseHead(s.cycle.Out, prepared.Scratch.Name, size-(len(data)-len(after)))
+			s.req.Out = wire.AppendParseHead(s.req.Out, prepared.Scratch.Name, size-(len(data)-len(after)))
 			break
 		}
 		st.SetsUnnamed, st.UnnamedID = len(name) == 0, backend.Unknown
@@ -162,20 +163,20 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		if !ok || !ok2 {
 			return newProtocolError("statement or portal name too long")
 		}
-		st.Stmt = s.lookupStatement(name)
+		st.Stmt = s.req.LookupStatement(name)
 		if st.Stmt != nil {
-			class = s.classifyStatement(st.Stmt)
-			s.attachStatsEntryToBind(new(batch), &st)
+			class = s.req.ClassifyStatement(st.Stmt)
+			s.req.AttachStatsEntryToBind(new(request.Batch), &st)
 		}
-		s.recordPortalPurpose(portal, st.Stmt, class.Kind)
+		s.req.RecordPortalPurpose(portal, st.Stmt, class.Kind)
 		fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
 		if st.Form == exchange.FormBlocked {
-			s.cycle.Out = wire.AppendBindHead(s.cycle.Out, portal, prepared.MissingName, size-fixed)
+			s.req.Out = wire.AppendBindHead(s.req.Out, portal, prepared.MissingName, size-fixed)
 			rest = after
 		} else if st.Stmt != nil && s.held.Conn.Statements.Own == nil {
 			st.Name = string(name)
 			s.ensurePrepared(s.held.Conn, st.Stmt, st.Name)
-			s.cycle.Out = wire.AppendBindHead(s.cycle.Out, portal, st.Stmt.Name, size-fixed)
+			s.req.Out = wire.AppendBindHead(s.req.Out, portal, st.Stmt.Name, size-fixed)
 			rest = after
 		} else if st.Stmt != nil {
 			st.Name = string(name)
@@ -186,15 +187,15 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	default:
 		return wire.ErrFraming
 	}
-	s.cycle.Add(st)
-	s.cycle.MarkQueued()
-	s.cycle.Out = append(s.cycle.Out, rest...)
-	s.cycle.ClientBytesLeft = size - len(data)
+	s.req.Add(st)
+	s.req.MarkQueued()
+	s.req.Out = append(s.req.Out, rest...)
+	s.req.ClientBytesLeft = size - len(data)
 	if typ == wire.Query {
 		s.beginScanningLongQuery(data[wire.HeaderLen:])
 	}
 	s.front.In.Consume(len(data))
-	s.cycle.hasBind, s.cycle.hasExecute = true, typ == wire.Query
+	s.req.HasBind, s.req.HasExecute = true, typ == wire.Query
 	s.mergeClassIntoRunningBatch(class, 1)
 	return nil
 }
@@ -205,6 +206,6 @@ func (s *session) mergeClassIntoRunningBatch(c route.Class, numStatements int) {
 	if numStatements == 0 {
 		return
 	}
-	sqltext.Merge(&s.cycle.class, &c, false)
-	s.reuse.RecordBatch(&s.cycle.class)
+	sqltext.Merge(&s.req.Class, &c, false)
+	s.reuse.RecordBatch(&s.req.Class)
 }

@@ -22,7 +22,7 @@ var errInputAfterFailedBegin = &wire.Error{
 // the Sync or the end of the Query. A malformed Sync stays in the buffer so that the server can
 // report it, and done is then false.
 func (s *session) discardRestOfBatch() (done bool, err error) {
-	c := &s.cycle
+	c := &s.req.Cycle
 	c.ConsumeBatch(&s.front.In)
 	s.front.BytesToSkip += c.ClientBytesLeft
 	c.ClientBytesLeft = 0
@@ -69,11 +69,11 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 	if err := s.flushToClient(); err != nil {
 		return err
 	}
-	s.cycle.ExpectSyncAfterProxyError(s.cycle.Answered())
+	s.req.ExpectSyncAfterProxyError(s.req.Answered())
 	if done, err := s.discardRestOfBatch(); err != nil || !done {
 		return err
 	}
-	if !s.txn.IsOpen() && s.cycle.class.LeavesTransactionOpen() && s.front.HasSentMoreInput() {
+	if !s.txn.IsOpen() && s.req.Class.LeavesTransactionOpen() && s.front.HasSentMoreInput() {
 		return errInputAfterFailedBegin
 	}
 	return s.sendReadyForQuery()

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -38,11 +39,11 @@ const (
 // runInternalQueries executes the proxy's own queries, by calling the run function, while the client's
 // batch waits. Any output that they produce for the client is discarded.
 func (s *session) runInternalQueries(run func() error) error {
-	saved := s.cycle.replace(cycle{})
-	s.cycle.Steps = s.loopState.takeStepSliceFromFreeList()
+	saved := s.req.Replace(request.Cycle{})
+	s.req.Steps = s.loopState.requests.TakeSteps()
 	defer func() {
-		s.loopState.returnStepSliceToFreeList(s.cycle.Steps)
-		s.cycle.replace(saved)
+		s.loopState.requests.ReturnSteps(s.req.Steps)
+		s.req.Replace(saved)
 	}()
 	err := run()
 	s.front.Out.Reset(s.held.Conn)
@@ -59,10 +60,10 @@ func (s *session) runInternalQueries(run func() error) error {
 // If a query aborts the client's transaction, the batch fails with that error, even if it has already run
 // (reportAbortedTxn). Otherwise a COMMIT would roll back without any error.
 func (s *session) queryBeforeBatch(run func() error) error {
-	inClientTxn := cmp.Or(s.cycle.ReadyStatus, s.txn.ServerStatus()) == wire.InTx
+	inClientTxn := cmp.Or(s.req.ReadyStatus, s.txn.ServerStatus()) == wire.InTx
 	// On a direct connection, a cancel does nothing once the statement has completed.
-	saved := s.cycle.replace(cycle{internal: true, ignoresCancel: s.cycle.ReadyStatus == wire.InTx})
-	if s.cycle.ignoresCancel {
+	saved := s.req.Replace(request.Cycle{Internal: true, IgnoresCancel: s.req.ReadyStatus == wire.InTx})
+	if s.req.IgnoresCancel {
 		s.awaitCancelRequests(s.held.Conn)
 	}
 	if s.pendingSettings != nil {
@@ -70,15 +71,15 @@ func (s *session) queryBeforeBatch(run func() error) error {
 		s.queuePendingSettings(false)
 	}
 	err := run()
-	if c := &s.cycle; err == nil && inClientTxn && c.InternalStatus == wire.Failed && !c.repeatsStatement {
+	if c := &s.req.Cycle; err == nil && inClientTxn && c.InternalStatus == wire.Failed && !c.RepeatsStatement {
 		if abortErr := newAbortedTxnError(c.ErrorResponse); saved.ReadyStatus == 0 {
 			err = abortErr
 		} else {
 			s.txn.Abort(abortErr)
 		}
 	}
-	saved.fatalErr = s.cycle.fatalErr
-	s.cycle.replace(saved)
+	saved.FatalErr = s.req.FatalErr
+	s.req.Replace(saved)
 	if err != nil {
 		s.releaseServerWriteBuffer()
 		return err
@@ -99,7 +100,7 @@ func (s *session) queryAfterBatch(run func() error) error {
 	if hadState := s.discardLostConn(); !hadState && !lost.endsSession { // no session state is known to be lost
 		return nil
 	}
-	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
+	clientErr := newConnLossClientError(lost.cause, s.req.FatalErr)
 	clientErr.Severity = "FATAL"
 	return clientErr
 }
@@ -121,7 +122,7 @@ func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 		s.ensureServerWriteBuffer()
 		queue()
 		err := s.awaitInternalResponses()
-		status = s.cycle.InternalStatus
+		status = s.req.InternalStatus
 		return err
 	})
 	return status, err
@@ -130,7 +131,7 @@ func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 // queryValue runs an internal query and returns the first column of its last row. The result is
 // empty if the query fails or returns no row.
 func (s *session) queryValue(sql string) (string, error) {
-	c := &s.cycle
+	c := &s.req.Cycle
 	s.ensureServerWriteBuffer()
 	first := len(c.Steps)
 	s.queueQuery(sql)
@@ -148,18 +149,18 @@ func (s *session) queryLSN(oid uint32) (lsn.LSN, error) {
 	s.ensureServerWriteBuffer()
 	s.queueLSNCall(oid)
 	err := s.awaitInternalResponses()
-	s.cycle.lsnQueued = false
-	return s.cycle.LSN, err
+	s.req.LsnQueued = false
+	return s.req.LSN, err
 }
 
 // awaitInternalResponses sends the queued internal messages and waits for all their responses. No
 // client message may be pending.
 func (s *session) awaitInternalResponses() error {
-	s.cycle.MarkQueued()
-	ready := s.cycle.ReadyStatus
-	s.cycle.ReadyStatus = wire.Idle // a nonzero status keeps the relay loop from waiting for the ReadyForQuery of a client request
+	s.req.MarkQueued()
+	ready := s.req.ReadyStatus
+	s.req.ReadyStatus = wire.Idle // a nonzero status keeps the relay loop from waiting for the ReadyForQuery of a client request
 	err := s.relayUntilResponseEnds()
-	s.cycle.ReadyStatus = ready
+	s.req.ReadyStatus = ready
 	return err
 }
 
@@ -168,27 +169,27 @@ func (s *session) awaitInternalResponses() error {
 // tcop/postgres.c).
 func (s *session) queueQuery(sql string) {
 	if s.txn.ServerStatus() == wire.InTx {
-		s.cycle.ExtendedQuery(sql)
+		s.req.ExtendedQuery(sql)
 	} else {
-		s.cycle.Query(sql, step{})
+		s.req.Query(sql, exchange.Step{})
 	}
 }
 
 // sendSyncAndWait ends the queued internal messages with a Sync and waits for their responses.
 func (s *session) sendSyncAndWait() error {
-	s.cycle.Sync()
+	s.req.Sync()
 	return s.awaitInternalResponses()
 }
 
 // queueLSNCall queues a call of a function that returns an LSN, after the messages already queued.
 func (s *session) queueLSNCall(oid uint32) {
-	s.cycle.Call(oid, exchange.ResultLSN)
-	s.cycle.lsnQueued, s.cycle.LSN = true, 0
+	s.req.Call(oid, exchange.ResultLSN)
+	s.req.LsnQueued, s.req.LSN = true, 0
 }
 
 // queueSnapshotCall queues a call of pg_current_snapshot, which shows which transactions have
 // finished on the server.
 func (s *session) queueSnapshotCall() {
-	s.cycle.Call(oidSnapshot, exchange.ResultSnapshot)
-	s.cycle.Snapshot = topology.Snapshot{}
+	s.req.Call(oidSnapshot, exchange.ResultSnapshot)
+	s.req.Snapshot = topology.Snapshot{}
 }

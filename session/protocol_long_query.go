@@ -4,7 +4,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// A Query longer than maxQueryLen is streamed to the server without being classified first. The
+// A Query longer than sqltext.MaxLen is streamed to the server without being classified first. The
 // session stays pinned to the connection only if the query has created session state. The proxy
 // asks the server about the kinds of state that the server can list, and detects the other kinds by
 // scanning the text for keywords as it is streamed (route.LongText). No other client gets that
@@ -14,7 +14,7 @@ import (
 // connection as not reusable.
 func (s *session) beginScanningLongQuery(text []byte) {
 	s.held.Conn.Unfit = true
-	s.cycle.longQuery = route.NewLongText(s.db.LastLoad().Catalog)
+	s.req.LongQuery = route.NewLongText(s.db.LastLoad().Catalog)
 	s.scanLongQueryChunk(text)
 }
 
@@ -22,12 +22,12 @@ func (s *session) beginScanningLongQuery(text []byte) {
 // piece, it merges the Query's classification into that of the batch. The caller must update
 // cycle.ClientBytesLeft first.
 func (s *session) scanLongQueryChunk(piece []byte) {
-	c := &s.cycle
-	if c.longQuery == nil {
+	c := &s.req.Cycle
+	if c.LongQuery == nil {
 		return
 	}
-	if c.longQuery.Add(piece); c.ClientBytesLeft == 0 {
-		s.mergeClassIntoRunningBatch(c.longQuery.Class(), 1)
-		c.longQuery = nil
+	if c.LongQuery.Add(piece); c.ClientBytesLeft == 0 {
+		s.mergeClassIntoRunningBatch(c.LongQuery.Class(), 1)
+		c.LongQuery = nil
 	}
 }

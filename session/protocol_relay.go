@@ -6,6 +6,8 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
+	"github.com/lsnproxy/lsnproxy/internal/request"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
@@ -29,18 +31,18 @@ func (e *connLostError) Error() string { return "server connection lost: " + e.c
 // other. A write to the client does block, so a client that does not read stops the proxy from
 // reading from the server.
 func (s *session) relayUntilResponseEnds() error {
-	c, server := &s.cycle, s.held.Conn.Net
+	c, server := &s.req.Cycle, s.held.Conn.Net
 	s.respondToProxyHandledMessages()
-	if !c.responseHeld && c.AwaitingSync {
+	if !c.ResponseHeld && c.AwaitingSync {
 		if err := s.flushUnlessEarly(); err != nil { // the client may be waiting for this output
 			return err
 		}
 	}
 	for {
-		if out := s.cycle.Sendable(); len(out) > 0 && server.Writable() {
+		if out := s.req.Sendable(); len(out) > 0 && server.Writable() {
 			n, err := server.TryWrite(out)
 			c.Wrote(n)
-			if len(s.cycle.Out) == 0 {
+			if len(s.req.Out) == 0 {
 				s.releaseServerWriteBuffer()
 			}
 			if err != nil && !server.Readable() {
@@ -55,14 +57,14 @@ func (s *session) relayUntilResponseEnds() error {
 				return err
 			}
 		}
-		if !c.HasPending() && (c.ReadyStatus != 0 || c.EndsWithProxySync) && len(s.cycle.Out) == 0 {
+		if !c.HasPending() && (c.ReadyStatus != 0 || c.EndsWithProxySync) && len(s.req.Out) == 0 {
 			if c.ClientBytesLeft == 0 {
 				return nil
 			}
 			s.padAbortedCopyData()
 			continue
 		}
-		if s.expectsClientInput() && len(s.cycle.Out) == 0 && (s.front.In.Len() > 0 && !s.hasPartialMessage() || s.client.Readable()) {
+		if s.expectsClientInput() && len(s.req.Out) == 0 && (s.front.In.Len() > 0 && !s.hasPartialMessage() || s.client.Readable()) {
 			if err := s.forwardClientInput(); err != nil {
 				return err
 			}
@@ -85,9 +87,9 @@ func (s *session) awaitIO() (err error) {
 	}
 	cause := reactor.Cause(0)
 	switch {
-	case len(s.cycle.Sendable()) > 0:
+	case len(s.req.Sendable()) > 0:
 		cause = s.waiter.Park(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: server, Write: true})
-	case len(s.cycle.Out) == 0 && s.expectsClientInput():
+	case len(s.req.Out) == 0 && s.expectsClientInput():
 		cause = s.waiter.Park(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: s.client})
 	default:
 		cause = s.waiter.Park(recheckAt, reactor.Interest{Conn: server})
@@ -102,10 +104,10 @@ func (s *session) awaitIO() (err error) {
 // The server ignores that message (PostgresMain in tcop/postgres.c). The client's remaining bytes
 // are discarded when they arrive.
 func (s *session) padAbortedCopyData() {
-	n := min(s.cycle.ClientBytesLeft, BufferSize)
+	n := min(s.req.ClientBytesLeft, BufferSize)
 	s.ensureServerWriteBuffer()
-	s.cycle.Out = append(s.cycle.Out, make([]byte, n)...)
-	s.cycle.ClientBytesLeft -= n
+	s.req.Out = append(s.req.Out, make([]byte, n)...)
+	s.req.ClientBytesLeft -= n
 	s.front.BytesToSkip += n
 }
 
@@ -141,15 +143,15 @@ func (s *session) readServer() error {
 
 // growServerBuffer makes room when the input buffer of the server connection is full. The buffer
 // then contains either a response that is kept back in case the batch is retried, or one message
-// that must be read whole. If the kept response has reached maxHeldBytes, it is sent to the client
+// that must be read whole. If the kept response has reached MaxHeldBytes, it is sent to the client
 // and the buffer does not grow.
 func (s *session) growServerBuffer() error {
 	in := &s.held.Conn.In
-	if s.front.Out.Scanned > 0 && in.Len() >= maxHeldBytes {
-		s.cycle.responseHeld = false
+	if s.front.Out.Scanned > 0 && in.Len() >= request.MaxHeldBytes {
+		s.req.ResponseHeld = false
 		return s.flushToClient()
 	}
-	if in.Len() >= maxQueryLen {
+	if in.Len() >= sqltext.MaxLen {
 		return &connLostError{cause: errors.New("server message is too long")}
 	}
 	frontend.ReleaseBuffer(s.loop, in.Swap(make([]byte, 2*in.Cap())))
@@ -159,14 +161,14 @@ func (s *session) growServerBuffer() error {
 // flushResponseIfAllowed writes the pending output to the client. It does nothing while the batch
 // may still be retried, or while the proxy has work to do before it ends the response.
 func (s *session) flushResponseIfAllowed() error {
-	c := &s.cycle
-	if c.responseHeld && c.retrySQLState == "" && c.ReadyStatus != 0 && c.allClientResponsesReceived() {
-		c.responseHeld = false
+	c := &s.req.Cycle
+	if c.ResponseHeld && c.RetrySQLState == "" && c.ReadyStatus != 0 && c.AllClientResponsesReceived() {
+		c.ResponseHeld = false
 	}
-	if c.responseHeld || c.lsnQueued && c.ReadyStatus != 0 && c.HasPending() {
+	if c.ResponseHeld || c.LsnQueued && c.ReadyStatus != 0 && c.HasPending() {
 		return nil // withhold the response: the batch may still be retried, or the commit's LSN is about to arrive
 	}
-	if c.ReadyStatus != 0 && (!c.readyForwarded || !c.HasPending()) {
+	if c.ReadyStatus != 0 && (!c.ReadyForwarded || !c.HasPending()) {
 		return nil // the end of the response is sent later, together with any session token
 	}
 	return s.flushUnlessEarly()
@@ -179,7 +181,7 @@ const serverSendBuffer = 8192
 // server would keep that output in its buffer. A client may close its socket once it has written a request.
 // Any response would then reset the socket, and the part of the request that is still in it would be lost.
 func (s *session) flushUnlessEarly() error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	if (c.AwaitingSync || c.ClientBytesLeft > 0) && !c.OutputIsDue && !s.front.MidMessage && c.ServerBytesLeft == 0 {
 		if n := len(s.front.Out.Bytes(s.held.Conn)); n > 0 && n < serverSendBuffer {
 			return nil
@@ -203,7 +205,7 @@ func (s *session) flushToClient() error {
 	if len(data) > 0 {
 		s.front.MidMessage = true
 		err = s.front.Write(data)
-		s.front.MidMessage = s.cycle.ServerBytesLeft > 0
+		s.front.MidMessage = s.req.ServerBytesLeft > 0
 	}
 	s.front.Out.Reset(s.held.Conn)
 	return err
@@ -212,13 +214,13 @@ func (s *session) flushToClient() error {
 // expectsClientInput reports whether the client's next bytes belong to the request that is now
 // running.
 func (s *session) expectsClientInput() bool {
-	return s.cycle.ExpectsClientInput(s.front.In.Bytes())
+	return s.req.ExpectsClientInput(s.front.In.Bytes())
 }
 
 // hasPartialMessage reports whether more of the client's next message must be read before it can be
 // processed.
 func (s *session) hasPartialMessage() bool {
-	if s.cycle.ClientBytesLeft > 0 {
+	if s.req.ClientBytesLeft > 0 {
 		return false
 	}
 	_, _, ok, err := exchange.ClientHeader(s.front.In.Bytes())
@@ -230,7 +232,7 @@ func (s *session) releaseServerWriteBuffer() {
 	if s.serverOutBuf != nil {
 		frontend.ReleaseBuffer(s.loop, s.serverOutBuf)
 	}
-	s.cycle.Out, s.serverOutBuf = nil, nil
+	s.req.Out, s.serverOutBuf = nil, nil
 }
 
 // ensureServerWriteBuffer takes a buffer for output to the server from the event loop, unless the session
@@ -238,6 +240,6 @@ func (s *session) releaseServerWriteBuffer() {
 func (s *session) ensureServerWriteBuffer() {
 	if s.serverOutBuf == nil {
 		s.serverOutBuf = s.loop.Borrow()
-		s.cycle.Out = s.serverOutBuf[:0]
+		s.req.Out = s.serverOutBuf[:0]
 	}
 }

@@ -2,7 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
-	"github.com/lsnproxy/lsnproxy/internal/sqltext"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -13,8 +13,8 @@ import (
 // The internal queries that prepare the connection run first, one after another. If one of them
 // fails, no part of the batch has run. The internal queries that follow the batch are sent together
 // with it, and their results arrive with its response.
-func (s *session) runBatch(b *batch, retryable bool) error {
-	c := &s.cycle
+func (s *session) runBatch(b *request.Batch, retryable bool) error {
+	c := &s.req.Cycle
 	if s.waiter.Cancelled { // cancelled while waiting for a connection
 		return errCancelled
 	}
@@ -32,11 +32,11 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if err := s.warnIfStartTimeChanged(b); err != nil {
 		return err
 	}
-	s.reuse.RecordBatch(&s.cycle.class)
-	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.txn.IsDeferred() && s.held.OnLeader && c.hasBind
-	c.mayCommit = s.needsCommitLSN(&c.class)
+	s.reuse.RecordBatch(&s.req.Class)
+	c.Retryable, c.InReadOnlyBlock = retryable && b.Complete, s.txn.IsDeferred() && s.held.OnLeader && c.HasBind
+	c.MayCommit = s.needsCommitLSN(&c.Class)
 	if s.held.OnLeader && s.srv.options().SyncCommits {
-		s.recordCommitRisks()
+		s.req.RecordCommitRisks()
 	}
 	if err := s.preparePoolForBatch(b); err != nil {
 		return err
@@ -47,7 +47,7 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	}
 	s.queueBatch(b, preQueries)
 	s.queueFollowUpQueries(b)
-	if !c.responseHeld {
+	if !c.ResponseHeld {
 		c.ConsumeBatch(&s.front.In)
 	}
 	return s.relayUntilResponseEnds()
@@ -56,14 +56,14 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 // preparePoolForBatch prepares the pool's other connections for a batch that affects them. Such a
 // batch either requires that a database has no connections, as DROP DATABASE does, or signals other
 // backends.
-func (s *session) preparePoolForBatch(b *batch) error {
-	class := &s.cycle.class
+func (s *session) preparePoolForBatch(b *request.Batch) error {
+	class := &s.req.Class
 	if class.Empties != "" {
 		if err := s.vacateDatabases(b); err != nil {
 			return err
 		}
 	}
-	if class.Signals && s.cycle.hasBind {
+	if class.Signals && s.req.HasBind {
 		if err := s.authorizeCancelOrTerminateCall(b); err != nil {
 			return err
 		}
@@ -85,7 +85,7 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //   - Add queries that define the lsnproxy.* settings that the batch shows.
 //   - In a transaction, run the added queries now. If one failed directly before a COMMIT, that would
 //     roll back without an error.
-func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
+func (s *session) prepareConnForBatch(b *request.Batch) (preQueries []string, err error) {
 	s.reuse.EndOtherSequenceClaim()
 	if err = s.setUpConnInFailedTxn(); err != nil {
 		return nil, err
@@ -99,10 +99,10 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 	if err = s.prepareFirstStatement(); err != nil {
 		return nil, err
 	}
-	if preQueries, err = s.prepareDescribedStatements(b, s.reuse.SequenceResetSQL(&s.cycle.class, b.complete)); err != nil {
+	if preQueries, err = s.prepareDescribedStatements(b, s.reuse.SequenceResetSQL(&s.req.Class, b.Complete)); err != nil {
 		return nil, err
 	}
-	preQueries = append(preQueries, s.defineShownVariablesSQL(b)...)
+	preQueries = append(preQueries, s.req.DefineShownVariablesSQL(b)...)
 	if len(preQueries) == 0 || s.txn.ServerStatus() != wire.InTx {
 		return preQueries, nil
 	}
@@ -116,50 +116,50 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 
 // queueBatch queues the batch for the held connection, with the internal queries that go before and
 // after it.
-func (s *session) queueBatch(b *batch, preQueries []string) {
-	c := &s.cycle
-	c.responseHeld = c.retryable || s.pendingSettings != nil
+func (s *session) queueBatch(b *request.Batch, preQueries []string) {
+	c := &s.req.Cycle
+	c.ResponseHeld = c.Retryable || s.pendingSettings != nil
 	s.ensureServerWriteBuffer()
-	if c.inReadOnlyBlock {
+	if c.InReadOnlyBlock {
 		preQueries = append(preQueries, "BEGIN READ ONLY")
 	}
-	if s.queueUnsentMessages(s.held.Conn, preQueries); c.inReadOnlyBlock {
-		s.cycle.Call(oidInsertLSN, exchange.ResultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
-		s.cycle.Query("COMMIT", step{})
+	if s.queueUnsentMessages(s.held.Conn, preQueries); c.InReadOnlyBlock {
+		s.req.Call(oidInsertLSN, exchange.ResultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
+		s.req.Query("COMMIT", exchange.Step{})
 		c.MarkQueued()
 	}
 	if c.EndsWithProxySync {
-		s.cycle.Sync()
+		s.req.Sync()
 		c.MarkQueued()
 	}
-	if c.OutputIsDue = b.endsWithFlush; !b.complete {
-		if b.endsWithFlush || c.IsFull() {
-			s.cycle.Flush()
+	if c.OutputIsDue = b.EndsWithFlush; !b.Complete {
+		if b.EndsWithFlush || c.IsFull() {
+			s.req.Flush()
 		}
-		c.mayCommit = s.held.OnLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
+		c.MayCommit = s.held.OnLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
 		c.ConsumeBatch(&s.front.In)
 	}
 }
 
 // queueFollowUpQueries queues the internal queries that are known to be needed after the batch:
 // changed settings, the commit LSN and a snapshot. This saves a round trip.
-func (s *session) queueFollowUpQueries(b *batch) {
-	c := &s.cycle
+func (s *session) queueFollowUpQueries(b *request.Batch) {
+	c := &s.req.Cycle
 	if names := s.settingsToQueryAfter(b); len(names) > 0 {
-		s.queueSettingsQuery(names, s.isStandaloneSet(&b.class))
+		s.queueSettingsQuery(names, s.req.IsStandaloneSet(&b.Class))
 	}
-	if c.mayCommit && b.complete && s.fetchesLSNAfterCommit() && s.commitsAndEndsIdle(&c.class) {
+	if c.MayCommit && b.Complete && s.fetchesLSNAfterCommit() && s.req.CommitsAndEndsIdle(&c.Class) {
 		s.queueLSNCall(oidInsertLSN)
 		if s.srv.tokens.LeaderSnapshot.TryStartRefresh() {
 			s.queueSnapshotCall()
 		}
 	}
 	// the snapshot call must come last, because the client's response does not wait for it
-	if b.complete && s.shouldPrefetchSnapshot(&c.class) {
+	if b.Complete && s.shouldPrefetchSnapshot(&c.Class) {
 		// the snapshot is valid only until the leader changes, so record the current epoch
 		s.token.FollowerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch)
 		s.queueSnapshotCall()
-		c.snapshotPrefetched = true
+		c.SnapshotPrefetched = true
 	}
 }
 
@@ -167,20 +167,6 @@ func (s *session) queueFollowUpQueries(b *batch) {
 // LSN is needed once the session is idle. That is assumed for everything on the leader except
 // ROLLBACK, SET, and a read or LISTEN outside a transaction.
 func (s *session) needsCommitLSN(class *route.Class) bool {
-	return s.held.OnLeader && !s.srv.options().IgnorePositions && !(!s.txn.IsOnServer() && writesNothing(class)) &&
+	return s.held.OnLeader && !s.srv.options().IgnorePositions && !(!s.txn.IsOnServer() && request.WritesNothing(class)) &&
 		class.Kind != route.Rollback && class.Reason != route.ReasonSetting && !(class.Listen && !s.txn.IsOnServer())
-}
-
-// writesNothing reports whether a statement of this class changes no data when it runs outside a
-// transaction. That includes FETCH: outside a transaction it can only read a WITH HOLD cursor,
-// whose rows are already computed.
-func writesNothing(class *route.Class) bool {
-	return sqltext.IsRead(class.Kind) || class.SetsOnly || class.Reason == route.ReasonCursor
-}
-
-// commitsAndEndsIdle reports whether a statement of this class commits and leaves the session idle.
-// Only then can a FunctionCall for the commit LSN be sent directly after it; during COPY FROM
-// STDIN, for example, that call would be an error.
-func (s *session) commitsAndEndsIdle(class *route.Class) bool {
-	return s.leavesSessionIdle(class) && class.Kind != route.Rollback
 }

@@ -8,7 +8,9 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -17,7 +19,7 @@ import (
 // to the pending output. It leaves an incomplete message in the buffer, unless the message can be
 // streamed.
 func (s *session) scanServerMessages() error {
-	in, c := &s.held.Conn.In, &s.cycle
+	in, c := &s.held.Conn.In, &s.req.Cycle
 	verify := s.mustVerifyCommits()
 	for {
 		data := in.Bytes()[s.front.Out.Scanned:]
@@ -42,10 +44,10 @@ func (s *session) scanServerMessages() error {
 			return &connLostError{cause: err}
 		}
 		if size > len(data) {
-			if s.interceptsNextMessage() || !isStreamable(typ) && (size <= maxQueryLen || len(data) < longMessagePrefix) {
+			if s.interceptsNextMessage() || !isStreamable(typ) && (size <= sqltext.MaxLen || len(data) < longMessagePrefix) {
 				return nil
 			}
-			c.responseHeld = false
+			c.ResponseHeld = false
 			if !isStreamable(typ) { // an error or notice of several megabytes; the fields that the proxy needs are at its start
 				lo := s.front.Out.Scanned
 				s.front.Out.Scanned += len(data)
@@ -59,7 +61,7 @@ func (s *session) scanServerMessages() error {
 			continue
 		}
 		if verify {
-			reports, known := s.reportsCommit(data[:size], data[size:])
+			reports, known := s.req.ReportsCommit(data[:size], data[size:])
 			if !known {
 				return nil
 			}
@@ -85,14 +87,14 @@ func isStreamable(typ byte) bool { return typ == wire.DataRow || typ == wire.Cop
 // interceptsNextMessage reports whether the proxy consumes or replaces the server's next message
 // instead of forwarding it.
 func (s *session) interceptsNextMessage() bool {
-	st := s.cycle.Oldest()
-	return st != nil && (st.Action == exchange.ActionConsume || st.Purpose == exchange.PurposeExplain || st.Purpose == exchange.PurposeShowVariable || s.cycle.signal != nil)
+	st := s.req.Oldest()
+	return st != nil && (st.Action == exchange.ActionConsume || st.Purpose == exchange.PurposeExplain || st.Purpose == exchange.PurposeShowVariable || s.req.Signal != nil)
 }
 
 // handleServerMessage processes one message from the server. offset is the message's position in
 // the server's buffer.
 func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	st := c.Oldest()
 	forward := st == nil || st.Action != exchange.ActionConsume
 	stepDone := st != nil && st.IsEndedBy(typ)
@@ -102,17 +104,17 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		if st != nil && st.Purpose == exchange.PurposeExplain {
 			return nil
 		}
-		c.responseHeld = c.responseHeld && !forward
-		if st != nil && st.Purpose == exchange.PurposeShowVariable && !s.serverShowsVariable(st.Name, msg) {
+		c.ResponseHeld = c.ResponseHeld && !forward
+		if st != nil && st.Purpose == exchange.PurposeShowVariable && !s.req.ServerShowsVariable(st.Name, msg) {
 			return s.writeVariableRow(st.Name)
 		}
 		if !forward && st.Result == exchange.ResultParseSettings {
 			s.settings.RecordAtParse(st.Stmt, string(exchange.FirstColumn(msg)))
 		} else if !forward {
 			c.StoreRow(st.Result, msg)
-		} else if c.signal != nil {
-			c.signal.processResultRow(msg)
-		} else if c.class.ExportsSnapshot {
+		} else if c.Signal != nil {
+			c.Signal.ProcessResultRow(msg)
+		} else if c.Class.ExportsSnapshot {
 			s.recordExportedSnapshots(msg)
 		}
 	case wire.ErrorResponse:
@@ -128,12 +130,12 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			stepDone = s.recordTypes(st, msg)
 		}
 	case wire.CommandComplete, wire.EmptyQueryResponse:
-		c.stmtCompleted = c.stmtCompleted || forward
+		c.StmtCompleted = c.StmtCompleted || forward
 		if forward && typ == wire.CommandComplete {
-			s.recordCommandTag(msg)
+			s.req.RecordCommandTag(msg)
 		}
 		if st != nil && st.Purpose == exchange.PurposeEndSyncSettings {
-			c.responseHeld = c.responseHeld && c.retryable
+			c.ResponseHeld = c.ResponseHeld && c.Retryable
 		}
 		if st != nil && st.Purpose == exchange.PurposeExplain {
 			s.writeExplainRows()
@@ -145,7 +147,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			}
 		}
 	case wire.CopyInResponse:
-		if c.responseHeld = false; c.BeginCopyIn(&s.front.In) {
+		if c.ResponseHeld = false; c.BeginCopyIn(&s.front.In) {
 			s.ensureServerWriteBuffer()
 			c.AbortCopyIn()
 		}
@@ -156,10 +158,10 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		}
 		// Do not tell the client whether the node is a standby, or repeat values that the client
 		// already has.
-		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Current.Of(strings.ToLower(name)) {
+		if name == "in_hot_standby" || c.SyncInClientTxn && value == s.settings.Current.Of(strings.ToLower(name)) {
 			return nil
 		}
-		if !forward && !c.forwardParams { // caused by the proxy's own query, which set a value that the client already knows
+		if !forward && !c.ForwardParams { // caused by the proxy's own query, which set a value that the client already knows
 			break
 		}
 		if len(s.settings.Reported) >= maxReportedParams {
@@ -167,17 +169,17 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		}
 		forward = !s.settings.DeferIfNeeded(s.held.Conn, name, forward)
 		s.settings.RecordReport(name, value)
-		c.paramReported = true
+		c.ParamReported = true
 	case wire.NoticeResponse:
 		switch prepares := st != nil && st.Type == wire.Parse && st.Stmt != nil; {
 		case st != nil && !st.SyncsSettings() && s.srv.options().SyncCommits && isSyncWaitWarning(msg):
 			return &connLostError{cause: errCommitUnconfirmed}
-		case c.signal != nil && c.signal.isMissingProcessWarning(msg):
+		case c.Signal != nil && c.Signal.IsMissingProcessWarning(msg):
 			forward = false
 		case forward && prepares: // stop sharing the statement, so that other sessions that parse it get the notice too
 			s.statements.Registry().Unregister(st.Stmt)
 		case !forward: // hide notices from the proxy's own settings queries, and from what it repeats
-			forward = !st.SyncsSettings() && st.Purpose != exchange.PurposeReadSettings && !prepares && !c.repeatsStatement
+			forward = !st.SyncsSettings() && st.Purpose != exchange.PurposeReadSettings && !prepares && !c.RepeatsStatement
 		}
 	case wire.NotificationResponse:
 		forward = true
@@ -207,11 +209,11 @@ func parseParameterStatus(msg []byte) (name, value string) {
 }
 
 // recordCompletedStep records the effect of a successful message on the session's prepared statements.
-func (s *session) recordCompletedStep(st *step) {
+func (s *session) recordCompletedStep(st *exchange.Step) {
 	switch {
 	case st.Action == exchange.ActionConsume || st.Form == exchange.FormMalformed || st.Form == exchange.FormDuplicateName:
 	case st.Type == wire.Parse:
-		s.completeParse(st)
+		s.req.CompleteParse(st)
 		if s.held.Pins == route.PinNone { // otherwise the statement may use what only this session has
 			st.Stmt.RecordAccepted(s.settings.ParseContext, s.connSpec.fingerprint, s.db.Generation())
 		}
@@ -221,27 +223,10 @@ func (s *session) recordCompletedStep(st *step) {
 	s.respondToProxyHandledMessages()
 }
 
-// completeParse records the statement of a successful Parse in the session.
-func (s *session) completeParse(st *step) {
-	st.ResponseDiscarded = false
-	if st.Applied { // an earlier attempt to run the batch has already recorded this Parse
-		return
-	}
-	st.Applied = true
-	if st.Form == exchange.FormLongParse {
-		s.statements.Forget(st.Name)
-		s.statements.UnnamedTooLong = s.statements.UnnamedTooLong || st.Name == ""
-		return
-	}
-	if s.statements.Remember(st.Name, st.Stmt); st.Name != "" {
-		s.statements.SetParsedAt(st.Name, s.cycle.parsedAt)
-	}
-}
-
 // respondToProxyHandledMessages generates the responses to the messages at the front of the pending queue
 // that the proxy handles itself, without the server.
 func (s *session) respondToProxyHandledMessages() {
-	for st := s.cycle.TakeForProxy(); st != nil; st = s.cycle.TakeForProxy() {
+	for st := s.req.TakeForProxy(); st != nil; st = s.req.TakeForProxy() {
 		typ := byte(wire.ParseComplete)
 		switch {
 		case st.Type == wire.Describe:
@@ -255,7 +240,7 @@ func (s *session) respondToProxyHandledMessages() {
 			}
 			st.Applied = true
 		default:
-			s.completeParse(st)
+			s.req.CompleteParse(st)
 		}
 		s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return wire.AppendEmpty(b, typ) })
 	}
@@ -264,15 +249,15 @@ func (s *session) respondToProxyHandledMessages() {
 // handleReadyForQuery marks the pending Query, Sync or FunctionCall as complete and records the
 // transaction status.
 func (s *session) handleReadyForQuery(msg []byte, offset int) error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	st, err := c.ReceiveReady(msg, &s.held.Conn.Statements)
 	if err != nil {
 		return &connLostError{cause: err}
 	}
-	c.syncInClientTxn = false
+	c.SyncInClientTxn = false
 	if st.Action == exchange.ActionConsume {
 		if st.SyncsSettings() && c.InternalStatus == wire.Idle {
-			c.responseHeld = c.retryable
+			c.ResponseHeld = c.Retryable
 		}
 		s.respondToProxyHandledMessages()
 		return nil
@@ -284,12 +269,12 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	if st.Type == wire.Query && !(st.RejectedAsMalformed && st.Form == exchange.FormMaybeUnreadable) {
 		s.statements.Unnamed, s.statements.UnnamedTooLong = nil, false // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}
-	if c.inReadOnlyBlock {
+	if c.InReadOnlyBlock {
 		c.ReadyStatus = wire.Idle // the proxy has queued a COMMIT, after which the session will be idle
 	}
 	if s.canForwardReadyForQuery() {
 		s.front.Out.AppendServerBytes(s.held.Conn, offset, offset+len(msg))
-		c.readyForwarded = true
+		c.ReadyForwarded = true
 	}
 	return nil
 }
@@ -297,15 +282,15 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 // canForwardReadyForQuery reports whether the server's ReadyForQuery can be forwarded to the client at
 // once. It can if the proxy has nothing left to query, check or send for this batch.
 func (s *session) canForwardReadyForQuery() bool {
-	c := &s.cycle
+	c := &s.req.Cycle
 	switch {
-	case !c.allClientResponsesReceived(), s.txn.IsDeferred(), s.settings.HasDeferred(), s.token.Memory.IsTokenReportDue(), c.class.Signals:
+	case !c.AllClientResponsesReceived(), s.txn.IsDeferred(), s.settings.HasDeferred(), s.token.Memory.IsTokenReportDue(), c.Class.Signals:
 		return false
-	case c.ReadyStatus == wire.InTx && (c.class.Reset != route.ResetNone || clientsettings.MayReset(&c.class, s.defaultsUse) || s.checksMarkerInTxn()):
+	case c.ReadyStatus == wire.InTx && (c.Class.Reset != route.ResetNone || clientsettings.MayReset(&c.Class, s.req.DefaultsUse) || s.checksMarkerInTxn()):
 		return false
-	case c.ReadyStatus != wire.Idle && c.commit != noCommit:
+	case c.ReadyStatus != wire.Idle && c.Commit != request.NoCommit:
 		return false
-	case c.ReadyStatus == wire.Idle && (c.mayCommit && s.fetchesLSNAfterCommit() || s.mayChangeSettings()):
+	case c.ReadyStatus == wire.Idle && (c.MayCommit && s.fetchesLSNAfterCommit() || s.req.MayChangeSettings()):
 		return false
 	}
 	return !s.inTxnInStatementMode()
@@ -315,20 +300,20 @@ func (s *session) canForwardReadyForQuery() bool {
 // will skip. The error is forwarded, rewritten, hidden, or recorded as a reason to retry. A FATAL
 // error is returned as a connLostError, unless the client's messages caused it.
 func (s *session) handleErrorResponse(msg []byte, offset int) error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
 		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // caused by the client's own messages
 			s.front.Out.AppendServerBytes(s.held.Conn, offset, offset+len(msg))
-			c.responseHeld = false
+			c.ResponseHeld = false
 			if err := s.flushToClient(); err != nil {
 				return err
 			}
 			return errSessionEnded
 		}
-		c.fatalErr = wire.DecodeError(msg)
+		c.FatalErr = wire.DecodeError(msg)
 		// The server closes the connection next. The caller chooses the client's error, which
 		// depends on what was running.
-		return &connLostError{cause: c.fatalErr, endsSession: s.serverEndedSession(c.fatalErr)}
+		return &connLostError{cause: c.FatalErr, endsSession: s.serverEndedSession(c.FatalErr)}
 	}
 	st := c.Oldest()
 	if st == nil {
@@ -350,16 +335,16 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	s.restoreConnSettingsAfterRollback()
 	copyError := c.ReceiveError(msg, &s.held.Conn.Statements)
-	if st.Action == exchange.ActionConsume && s.txn.ServerStatus() == wire.InTx && !c.repeatsStatement {
-		c.forwardParams = true // the error undoes the settings of the client's transaction
+	if st.Action == exchange.ActionConsume && s.txn.ServerStatus() == wire.InTx && !c.RepeatsStatement {
+		c.ForwardParams = true // the error undoes the settings of the client's transaction
 	}
-	if c.internal && (c.ErrorResponse == nil || string(wire.Field(msg, 'C')) != sqlstate.InFailedTransaction) { // keep the cause
+	if c.Internal && (c.ErrorResponse == nil || string(wire.Field(msg, 'C')) != sqlstate.InFailedTransaction) { // keep the cause
 		c.ErrorResponse = append([]byte(nil), msg...)
 	}
 	simple := st.IsSimple()
 	// Hide the error of an internal query. One that is appended to the batch always fails after the client's
 	// statement has failed. If that statement has left a transaction open instead, the error aborts it.
-	if simple && st.Action == exchange.ActionConsume || c.internal || st.Purpose == exchange.PurposeInternalQuery {
+	if simple && st.Action == exchange.ActionConsume || c.Internal || st.Purpose == exchange.PurposeInternalQuery {
 		if c.ReadyStatus == wire.InTx {
 			s.txn.Abort(newAbortedTxnError(msg))
 		}
@@ -368,7 +353,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		}
 		return nil
 	}
-	c.recordFailedStep(msg)
+	c.RecordFailedStep(msg)
 	stmt := st.Stmt
 	if st.Type == wire.Parse && st.Action != exchange.ActionConsume && st.Form != exchange.FormMalformed && stmt.Unnamed && !(st.RejectedAsMalformed && !s.settings.IsWellFormedParse(stmt.Body)) {
 		s.statements.Unnamed, s.statements.UnnamedTooLong = nil, false
@@ -376,14 +361,14 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	if !simple {
 		s.skipToSync()
 	}
-	if c.responseHeld && s.isFollowerRefusal(string(wire.Field(msg, 'C'))) {
-		c.retrySQLState = string(wire.Field(msg, 'C'))
+	if c.ResponseHeld && s.isFollowerRefusal(string(wire.Field(msg, 'C'))) {
+		c.RetrySQLState = string(wire.Field(msg, 'C'))
 		s.settings.DefaultSerializable = s.settings.DefaultSerializable || string(wire.Field(msg, 'R')) == "GetSerializableTransactionSnapshot"
 		return nil
 	}
-	c.failed = true
+	c.Failed = true
 	if st.Form == exchange.FormBlocked {
-		s.front.Out.AppendMessage(s.held.Conn, blockedError(c.blocked).Append)
+		s.front.Out.AppendMessage(s.held.Conn, request.BlockedError(c.Blocked).Append)
 		return nil
 	}
 	if copyError != nil {
@@ -424,8 +409,8 @@ func isStalePlanError(msg []byte) bool {
 
 // skipToSync drops the messages that the server skips after an error.
 func (s *session) skipToSync() {
-	if !s.cycle.SkipToSync(&s.front.In, &s.held.Conn.Statements) {
-		s.cycle.responseHeld = false
+	if !s.req.SkipToSync(&s.front.In, &s.held.Conn.Statements) {
+		s.req.ResponseHeld = false
 	}
 }
 
@@ -442,7 +427,7 @@ var followerRefusalCodes = [...]string{
 // ran, and not by the read itself. The cause may be that it ran on a follower, or inside a READ
 // ONLY block that the proxy added.
 func (s *session) isFollowerRefusal(code string) bool {
-	if s.cycle.inReadOnlyBlock {
+	if s.req.InReadOnlyBlock {
 		return code == sqlstate.ReadOnlyTransaction
 	}
 	return !s.held.OnLeader && !s.readOnly && slices.Contains(followerRefusalCodes[:], code)

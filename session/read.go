@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -49,14 +50,14 @@ func (t *readAttempts) next() readAttempts {
 // confirms that the server has replayed the WAL that the read requires, and runs the batch. If the
 // read fails because of the node and no part of the response has reached the client, it is retried
 // on another node.
-func (s *session) serveRead(b *batch) error {
-	s.readConflicted = s.hadRecoveryConflict()
+func (s *session) serveRead(b *request.Batch) error {
+	s.readConflicted = s.req.HadRecoveryConflict()
 	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
 // runReadAttempts runs a read, and retries it on other nodes if necessary. The argument t records
 // the attempts already made.
-func (s *session) runReadAttempts(b *batch, t readAttempts) error {
+func (s *session) runReadAttempts(b *request.Batch, t readAttempts) error {
 	for ; ; t.count++ {
 		if t.followerRefused && s.txn.IsDeferred() {
 			return errNeedsTransaction
@@ -79,7 +80,7 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 
 // acquireConnForRead acquires a connection to the chosen node and verifies that the server has replayed
 // the WAL that the read requires. It returns false if a node must be chosen again.
-func (s *session) acquireConnForRead(b *batch, r *routeDecision, t *readAttempts) (acquired bool, err error) {
+func (s *session) acquireConnForRead(b *request.Batch, r *routeDecision, t *readAttempts) (acquired bool, err error) {
 	var epoch uint64
 	if r.onLeader {
 		if waited, err := s.delayLeaderReadIfWritesPaused(b, t); waited || err != nil {
@@ -131,10 +132,10 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 }
 
 // runRead applies the session's settings to its server connection and runs a read there.
-func (s *session) runRead(b *batch, r *routeDecision, t *readAttempts) error {
+func (s *session) runRead(b *request.Batch, r *routeDecision, t *readAttempts) error {
 	err := s.syncSettings(b)
-	r.reason = b.class.Reason
-	if b.shownVariables == nil {
+	r.reason = b.Class.Reason
+	if b.ShownVariables == nil {
 		s.lastRoute = *r
 	}
 	if err != nil {
@@ -144,8 +145,8 @@ func (s *session) runRead(b *batch, r *routeDecision, t *readAttempts) error {
 }
 
 // finishRead adds a read to the statistics after its final attempt, and finishes its batch.
-func (s *session) finishRead(b *batch, r *routeDecision, err error) error {
-	s.loopState.counts.Nodes[r.node].Reads[r.level][r.why] += b.numReads
+func (s *session) finishRead(b *request.Batch, r *routeDecision, err error) error {
+	s.loopState.counts.Nodes[r.node].Reads[r.level][r.why] += b.NumReads
 	return s.finishBatch(b, err)
 }
 
@@ -169,17 +170,17 @@ func (s *session) handleAcquireError(node, attempt int, err error) error {
 // the retry. A read is retried if a follower refused it, its connection was lost, or the session's
 // settings could not be applied.
 func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error) bool {
-	c := &s.cycle
+	c := &s.req.Cycle
 	switch {
-	case c.retrySQLState != "" && err == nil:
+	case c.RetrySQLState != "" && err == nil:
 		s.handleFollowerRefusal(r, t)
 		return true
-	case c.responseHeld && c.retryable && isUnresponsiveServerError(err) && isRecoverableConnLoss(err): // several nodes can vanish together
+	case c.ResponseHeld && c.Retryable && isUnresponsiveServerError(err) && isRecoverableConnLoss(err): // several nodes can vanish together
 		s.srv.counters.Retries.Add(1)
-	case c.responseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
+	case c.ResponseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
-	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.waiter.Cancelled: // for example, the follower has not yet replayed the creation of the session's role
+	case isSettingsSyncError(err) && (!r.onLeader || c.ResetsConn) && !s.waiter.Cancelled: // for example, the follower has not yet replayed the creation of the session's role
 	case isSettingsSyncError(err) && s.settingsDenied && t.leaderRetries < maxLeaderAttempts-1 && !s.waiter.Cancelled: // see PrepareRetry
 		t.leaderRetries++
 	default:
@@ -188,7 +189,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	s.front.Out.Reset(s.held.Conn)
 	s.discardConn()
 	s.releaseServerWriteBuffer()
-	c.resetForRetry()
+	c.ResetForRetry()
 	s.avoidNodeUnlessLast(t, r.node)
 	return true
 }
@@ -197,24 +198,25 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 // conflict, the read may go to a follower that does not cancel reads for such conflicts. Otherwise
 // it goes to the leader and is treated as a write.
 func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
-	c := &s.cycle
-	s.loopState.counts.Replays[c.retrySQLState]++
-	conflict := isRecoveryConflict(c.retrySQLState)
+	c := &s.req.Cycle
+	s.loopState.counts.Replays[c.RetrySQLState]++
+	conflict := isRecoveryConflict(c.RetrySQLState)
 	s.front.Out.Reset(s.held.Conn)
-	if c.ReadyStatus == wire.Idle && (!c.inReadOnlyBlock || c.InternalStatus == wire.Idle) {
+	if c.ReadyStatus == wire.Idle && (!c.InReadOnlyBlock || c.InternalStatus == wire.Idle) {
 		s.releaseConn()
 	} else { // the batch left a transaction open
 		s.discardConn()
 	}
-	c.resetForRetry()
+	c.ResetForRetry()
 	if conflict {
-		s.recordRecoveryConflict()
+		s.readConflicted = true
+		s.req.RecordRecoveryConflict()
 		if t.markNodeFailed(r.node); placement.HasConflictFreeFollower(s.srv.board.View(), t.failedNodes) {
 			return
 		}
 	}
 	t.followerRefused = true
-	if sqltext.IsRead(c.class.Kind) {
-		c.class.Kind = route.Write // the refusal suggests that the statement writes
+	if sqltext.IsRead(c.Class.Kind) {
+		c.Class.Kind = route.Write // the refusal suggests that the statement writes
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -35,17 +36,17 @@ const (
 
 // recordDryRun records where a batch would have run if dry-run mode were off. In that mode the
 // batch itself runs on the leader.
-func (s *session) recordDryRun(b *batch) {
+func (s *session) recordDryRun(b *request.Batch) {
 	inTxn := s.txn.IsOpen() || s.held.Conn != nil
 	switch {
 	case !inTxn:
 		s.dryRunTxn = s.dryRunStartLocation(b)
-	case !s.txn.IsOpen() || !s.wouldStayOnFollower(&b.class):
+	case !s.txn.IsOpen() || !s.wouldStayOnFollower(&b.Class):
 		s.dryRunTxn = dryRunOnLeader
 	}
 	onFollower := s.dryRunTxn != dryRunOnLeader
-	key := stats.AdviceKey{Database: s.connSpec.login.Database, Reason: b.class.Reason}
-	if !onFollower && sqltext.IsRead(b.class.Kind) {
+	key := stats.AdviceKey{Database: s.connSpec.login.Database, Reason: b.Class.Reason}
+	if !onFollower && sqltext.IsRead(b.Class.Kind) {
 		key.Why = s.dryRunLeaderOnlyReason()
 		if inTxn {
 			key.Why = placement.WhyConnectionHeld
@@ -54,26 +55,26 @@ func (s *session) recordDryRun(b *batch) {
 	a := s.loopState.counts.AdviceFor(key)
 	a.Count++
 	switch {
-	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && sqltext.IsRead(b.class.Kind)):
+	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && sqltext.IsRead(b.Class.Kind)):
 		s.startSimulatedRead(a, b)
 	case onFollower:
 		a.Followers++
-		for _, e := range s.cycle.appendStatsEntries(nil) {
+		for _, e := range s.req.AppendStatsEntries(nil) {
 			e.DryRunFollowers++
 		}
 	}
-	if onFollower && sqltext.IsRead(b.class.Kind) {
-		s.loopState.simulateRoundRobinRead(s.srv, s.token.Memory.Token(), a, &s.cycle)
+	if onFollower && sqltext.IsRead(b.Class.Kind) {
+		s.loopState.simulateRoundRobinRead(s.srv, s.token.Memory.Token(), a, &s.req.Cycle)
 	}
 }
 
 // dryRunStartLocation returns where a batch outside a transaction would run if dry-run mode were
 // off.
-func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
+func (s *session) dryRunStartLocation(b *request.Batch) dryRunLocation {
 	switch {
-	case !b.complete || s.dryRunLeaderOnlyReason() != placement.WhyNotRouted:
+	case !b.Complete || s.dryRunLeaderOnlyReason() != placement.WhyNotRouted:
 		return dryRunOnLeader
-	case b.class.Kind == route.Begin && s.wouldDeferTxnStart(b):
+	case b.Class.Kind == route.Begin && s.wouldDeferTxnStart(b):
 		return dryRunOptimistic
 	case s.mayRunOnFollower(b):
 		return dryRunOnFollower
@@ -121,7 +122,7 @@ type simulatedRead struct {
 // served the read and how long the read would have waited. The simulated follower must have
 // replayed only the session's writes. The session's earlier reads are ignored, because they ran on
 // the leader and saw more than they would have on a follower.
-func (s *session) startSimulatedRead(a *Advice, b *batch) {
+func (s *session) startSimulatedRead(a *Advice, b *request.Batch) {
 	var sim *simulatedRead
 	if free := &s.loopState.freeSimulatedReads; len(*free) > 0 {
 		sim, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
@@ -132,12 +133,12 @@ func (s *session) startSimulatedRead(a *Advice, b *batch) {
 	sim.cluster, sim.policy, sim.memory, sim.affinity = s.cluster, *s.policy.Current, memory.New(), s.affinity
 	sim.policy.Advise = false
 	sim.memory.ImportToken(s.srv.board.View(), s.token.Memory.Token())
-	sim.advice, sim.queries, sim.owner = a, s.cycle.appendStatsEntries(sim.queries[:0]), s.loopState
+	sim.advice, sim.queries, sim.owner = a, s.req.AppendStatsEntries(sim.queries[:0]), s.loopState
 
 	read.Cluster, read.Policy, read.Memory, read.Affinity = &sim.cluster, &sim.policy, &sim.memory, &sim.affinity
 	read.Pools, read.FollowersOnly, read.Conflicted = nil, false, false
-	if sqltext.IsRead(b.class.Kind) {
-		read.Tables, read.OneStatement = b.class.Footprint, true
+	if sqltext.IsRead(b.Class.Kind) {
+		read.Tables, read.OneStatement = b.Class.Footprint, true
 	}
 	sim.plan.Start(&read, topology.Now())
 	s.loop.Start(sim)
@@ -177,13 +178,13 @@ type roundRobinStalenessCheck struct {
 
 // simulateRoundRobinRead picks the next follower in round-robin order, and starts a check of whether a
 // read there would have missed a write of its own session.
-func (ls *loopState) simulateRoundRobinRead(srv *Server, need lsn.Position, a *Advice, c *cycle) {
+func (ls *loopState) simulateRoundRobinRead(srv *Server, need lsn.Position, a *Advice, c *request.Cycle) {
 	v := srv.board.View()
 	for range v.Nodes {
 		ls.roundRobinNode = (ls.roundRobinNode + 1) % len(v.Nodes)
 		if n := &v.Nodes[ls.roundRobinNode]; n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging) {
 			if need = v.Kept(need); !v.History.Covers(n.Position, need) {
-				ls.loop.Start(&roundRobinStalenessCheck{srv, n.ID, need, topology.Now(), a, c.appendStatsEntries(nil)})
+				ls.loop.Start(&roundRobinStalenessCheck{srv, n.ID, need, topology.Now(), a, c.AppendStatsEntries(nil)})
 			}
 			return
 		}

@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/token"
@@ -18,12 +19,12 @@ const defaultVisibilityTimeout = time.Second
 // ensureLeaderIsFreshForRead waits like AwaitLeader before a read on the leader. If the
 // wait times out and a follower could run the read, it sets retry, so that a node is chosen again. After
 // LeaderWait it fails the read, which would be stale on the leader.
-func (s *session) ensureLeaderIsFreshForRead(b *batch, r *routeDecision, t *readAttempts) (epoch uint64, retry bool, err error) {
+func (s *session) ensureLeaderIsFreshForRead(b *request.Batch, r *routeDecision, t *readAttempts) (epoch uint64, retry bool, err error) {
 	if t.followerRefused || s.policy.Current.Guarantees().Leader {
-		epoch, err = s.token.AwaitLeader(&b.class)
+		epoch, err = s.token.AwaitLeader(&b.Class)
 		return epoch, false, err
 	}
-	if epoch, err = s.token.RequireLeader(&b.class); err != token.ErrNotVisibleOnLeader {
+	if epoch, err = s.token.RequireLeader(&b.Class); err != token.ErrNotVisibleOnLeader {
 		return epoch, false, err
 	}
 	o := s.srv.options().tokenOptions()

@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -22,7 +23,7 @@ var (
 
 // acquireFollowerConn acquires a follower connection for a batch of any kind, and syncs the session's
 // settings to it.
-func (s *session) acquireFollowerConn(b *batch) (node int, err error) {
+func (s *session) acquireFollowerConn(b *request.Batch) (node int, err error) {
 	for t := (readAttempts{count: 1}); ; t.count++ {
 		r, err := s.chooseNodeForAttempt(nil, &t)
 		if err != nil {
@@ -47,7 +48,7 @@ func (s *session) avoidNodeUnlessLast(t *readAttempts, node int) {
 
 // recreateFailedTxnOnFollower recreates the session's failed transaction on a follower, for a
 // read-only database.
-func (s *session) recreateFailedTxnOnFollower(b *batch) error {
+func (s *session) recreateFailedTxnOnFollower(b *request.Batch) error {
 	s.settings.DeferMessages(s.revertReportedParams())
 	_, err := s.acquireFollowerConn(b)
 	if s.held.Conn == nil {

@@ -5,12 +5,12 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/token"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/lsn"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -42,21 +42,13 @@ func (o *Options) readOptions() readplan.Options {
 	return readplan.Options{Nearest: o.Nearest, Return: o.Return, LeaderWait: o.LeaderWait}
 }
 
-// tablesRead returns the tables that the current batch reads.
-func (s *session) tablesRead(b *batch) route.Footprint {
-	if !s.cycle.hasBind { // preparing a statement reads only catalogs
-		return route.Footprint{Known: true}
-	}
-	return b.class.Footprint
-}
-
 // chooseNodeForAttempt chooses the node for one attempt of a batch that will acquire a connection. If it is nil or not a read,
 // it may begin a transaction, which may read any table. The caller must still confirm the position on that connection.
-func (s *session) chooseNodeForAttempt(b *batch, t *readAttempts) (routeDecision, error) {
+func (s *session) chooseNodeForAttempt(b *request.Batch, t *readAttempts) (routeDecision, error) {
 	read := s.describeRead()
 	read.Acquires, read.Tried, read.Refused, read.Discarded = true, t.failedNodes, t.followerRefused, t.discarded
-	if b != nil && sqltext.IsRead(b.class.Kind) {
-		read.Tables, read.OneStatement = s.tablesRead(b), true
+	if b != nil && sqltext.IsRead(b.Class.Kind) {
+		read.Tables, read.OneStatement = s.req.TablesRead(b), true
 	}
 	r, err := s.chooseNode(&read)
 	if err == nil {

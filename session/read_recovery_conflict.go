@@ -15,24 +15,3 @@ import (
 func isRecoveryConflict(code string) bool {
 	return code == sqlstate.SerializationFailure || code == sqlstate.DeadlockDetected
 }
-
-// recordRecoveryConflict marks the read and its prepared statements as cancelled by a recovery
-// conflict.
-func (s *session) recordRecoveryConflict() {
-	s.readConflicted = true
-	for i := range s.cycle.Steps {
-		if st := s.cycle.Steps[i].Stmt; st != nil {
-			st.HadConflict.Store(true)
-		}
-	}
-}
-
-// hadRecoveryConflict reports whether a follower has cancelled one of the batch's statements before.
-func (s *session) hadRecoveryConflict() bool {
-	for i := range s.cycle.Steps {
-		if st := s.cycle.Steps[i].Stmt; st != nil && st.HadConflict.Load() {
-			return true
-		}
-	}
-	return false
-}

@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -29,7 +30,7 @@ var _ reactor.Prompt = (*session)(nil)
 // a read without starting a task.
 type shortcutRead struct {
 	stage       shortcutStage
-	request     simpleRead
+	read        request.SimpleRead
 	route       routeDecision
 	speculative bool         // the leader has yet to report its latest commit
 	followerPos lsn.Position // what the follower was known to have replayed when a speculative read was sent
@@ -98,7 +99,9 @@ func (s *session) cancelledOrHungUp() bool { return s.waiter.Cancelled || s.clie
 func (s *session) readShortcutRequest() bool {
 	s.front.TryRead()
 	s.policy.Current, s.waiter.Cancelled, s.readConflicted, s.briefUse = s.policy.Session, false, false, false
-	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.chooseFollowerNoWait() {
+	catalog := s.db.Catalog()
+	s.reuse.CatalogID = catalog.ID()
+	if !s.shortcut.read.Match(&s.front.In, &s.settings, &s.statements, catalog, s.db.ChangeCount()) || s.srv.blocked.Has(s.shortcut.read.Fingerprint) || !s.chooseFollowerNoWait() {
 		s.shortcut = shortcutRead{}
 		return false
 	}
@@ -115,7 +118,7 @@ func (s *session) chooseFollowerNoWait() bool {
 		return false
 	}
 	read := s.describeRead()
-	read.Tables, read.OneStatement, read.Speculation = sc.request.class.Footprint, true, &s.loopState.speculationBudget
+	read.Tables, read.OneStatement, read.Speculation = sc.read.Class.Footprint, true, &s.loopState.speculationBudget
 	s.plan.Start(&read, now)
 	d := s.plan.Next(v, now)
 	if d.Action != readplan.RunOnFollower || d.FellBack {
@@ -149,19 +152,19 @@ func (s *session) tryAcquireConn() bool {
 // sendShortcutRequest sends a fast-path read to the follower, if the session's connection needs no
 // setup first. It returns false if the read must continue on the general path, in a task.
 func (s *session) sendShortcutRequest() bool {
-	c, request := s.held.Conn, &s.shortcut.request
-	if s.cancelledOrHungUp() || c.Settings != s.settings.Current || s.reuse.NeedsReset(c) || s.reuse.MustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed(&s.shortcut.route) {
+	c, read := s.held.Conn, &s.shortcut.read
+	if s.cancelledOrHungUp() || c.Settings != s.settings.Current || s.reuse.NeedsReset(c) || s.reuse.MustDiscardPlans(c) || !read.IsPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed(&s.shortcut.route) {
 		return false
 	}
-	s.reuse.RecordSimpleRead(request.class)
+	s.reuse.RecordSimpleRead(read.Class)
 	s.shortcut.stage, s.lastRoute = stageSent, s.shortcut.route
 	if sc := &s.shortcut; sc.speculative {
 		sc.stage, sc.followerPos = stageSpeculating, readplan.KnownReplayPosition(s.srv.board.View(), describeConn(c), sc.route.requiredPos)
 	}
-	data := request.bytesForServer(&s.front.In)
+	data := read.BytesForServer(&s.front.In)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
 		s.ensureServerWriteBuffer()
-		s.cycle.Out = append(s.cycle.Out, data[n:]...)
+		s.req.Out = append(s.req.Out, data[n:]...)
 	}
 	return s.expectShortcutResponse()
 }
@@ -169,7 +172,7 @@ func (s *session) sendShortcutRequest() bool {
 // expectShortcutResponse makes the event loop wait for the response to a fast-path read. It returns
 // false if the read must continue on the general path, in a task.
 func (s *session) expectShortcutResponse() bool {
-	if s.shortcut.stage != stageSent || len(s.cycle.Out) > 0 || s.cancelledOrHungUp() {
+	if s.shortcut.stage != stageSent || len(s.req.Out) > 0 || s.cancelledOrHungUp() {
 		return false
 	}
 	s.held.Conn.Net.Expect(s)
@@ -190,7 +193,7 @@ func (s *session) forwardShortcutResponse() bool {
 	}
 	c.In.Filled(n)
 	response := c.In.Bytes()
-	if !s.shortcut.request.isCompleteResponse(response) {
+	if !s.shortcut.read.IsCompleteResponse(response) {
 		return false
 	}
 	n, _ = s.client.TryWrite(response) // an error is ignored here, because the task's write will get it again
@@ -212,7 +215,7 @@ func (s *session) forwardShortcutResponse() bool {
 // releases the server connection.
 func (s *session) finishShortcut() {
 	r := &s.shortcut.route
-	switch st := s.shortcut.request.stmt; {
+	switch st := s.shortcut.read.Stmt; {
 	case st == nil: // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 		s.statements.Unnamed, s.held.Conn.Statements.Unnamed = nil, 0
 	case st.Unnamed:

@@ -39,9 +39,9 @@ func shortcutNonGuards(s *session) map[string][]any {
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.waiter.Cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
-			&s.settings.InTxn, &s.held.Epoch, &s.held.Unresolved, &s.portalPurposes, &s.dryRunTxn,
+			&s.settings.InTxn, &s.held.Epoch, &s.held.Unresolved, &s.req.portalPurposes, &s.dryRunTxn,
 		},
-		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},
+		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.req.DefaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
 			&s.held.SequenceClaim, &s.held.DDLCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
 		},

@@ -1,5 +1,7 @@
 package session
 
+import "github.com/lsnproxy/lsnproxy/internal/request"
+
 // If a read cannot finish on the fast path (the shortcut, see read_shortcut.go), a task continues
 // it on the general path. The read keeps its classification, its follower, its connection, and the
 // part of the response received so far.
@@ -31,12 +33,12 @@ func (s *session) resumeShortcut() error {
 
 // finishReadOnGeneralPath finishes a read that the event loop began on the fast path and could not
 // complete, retrying on another node if necessary. The read has been parsed as batch b.
-func (s *session) finishReadOnGeneralPath(b *batch) (err error) {
+func (s *session) finishReadOnGeneralPath(b *request.Batch) (err error) {
 	sc := s.shortcut
 	s.shortcut = shortcutRead{}
-	class := simpleReadClass // keep the classification as a read, even if a newer catalog would change it
-	class.UserCode, class.Footprint = sc.request.class.UserCode, sc.request.class.Footprint
-	b.class, s.cycle.class, s.cycle.unresolved = class, class, nil
+	class := request.SimpleReadClass // keep the classification as a read, even if a newer catalog would change it
+	class.UserCode, class.Footprint = sc.read.Class.UserCode, sc.read.Class.Footprint
+	b.Class, s.req.Class, s.req.Unresolved = class, class, nil
 	r, t := &sc.route, &readAttempts{count: 1}
 	switch {
 	case sc.stage == stageSent:
@@ -58,16 +60,16 @@ func (s *session) finishReadOnGeneralPath(b *batch) (err error) {
 }
 
 // relayResponseToSentRead relays the response to a read that the event loop has already begun to send to the
-// server. Any unsent bytes of the read are in s.cycle.Out.
+// server. Any unsent bytes of the read are in s.req.Out.
 func (s *session) relayResponseToSentRead() error {
-	c := &s.cycle
-	c.retryable, c.responseHeld, c.SentToServer = true, true, true
-	unsent, buf := s.cycle.Out, s.serverOutBuf
-	s.cycle.Out, s.serverOutBuf = nil, nil
+	c := &s.req.Cycle
+	c.Retryable, c.ResponseHeld, c.SentToServer = true, true, true
+	unsent, buf := s.req.Out, s.serverOutBuf
+	s.req.Out, s.serverOutBuf = nil, nil
 	s.ensureServerWriteBuffer()
 	s.queueUnsentMessages(s.held.Conn, nil) // called only to record which responses to expect; the queued bytes are dropped
 	s.releaseServerWriteBuffer()
-	s.cycle.Out, s.serverOutBuf = unsent, buf
+	s.req.Out, s.serverOutBuf = unsent, buf
 	if err := s.scanServerMessages(); err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -35,11 +36,11 @@ func (s *session) validateSpeculativeRead() bool {
 // retryWithoutSpeculation restarts a read that was routed before the leader had reported its latest
 // commit. It is called if the follower could not be shown to have that commit, or if the read could
 // not be sent on the connection.
-func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
+func (s *session) retryWithoutSpeculation(b *request.Batch, sc *shortcutRead) error {
 	attempts := readAttempts{count: 1, discarded: s.plan.Abandon(topology.Now())}
 	if sc.stage == stageSpeculating {
 		s.srv.counters.WrongGuesses.Add(1)
-		s.discardSpeculativeResponse(sc.request.stmt)
+		s.discardSpeculativeResponse(sc.read.Stmt)
 	} else {
 		s.releaseConn()
 	}
@@ -57,7 +58,7 @@ const discardResponseTimeout = 50 * time.Millisecond
 // commit, and releases the connection. If the response is slow or unusual, it cancels the query and
 // discards the connection.
 func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
-	if len(s.cycle.Out) > 0 || !s.discardResponse(wait.After(discardResponseTimeout)) {
+	if len(s.req.Out) > 0 || !s.discardResponse(wait.After(discardResponseTimeout)) {
 		s.cancelInBackground(s.held.Conn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()

@@ -12,14 +12,16 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/cancel"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/handshake"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
-	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/internal/token"
@@ -127,10 +129,10 @@ type Server struct {
 	rejectedSettings  clientsettings.Rejections
 	logLimiter        stats.LogLimiter
 	standbyChecker    *standbycheck.Checker
-	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
-	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
-	storedBytes       atomic.Int64               // size of the prepared statements of all sessions (session_limits.go)
-	sweepRequests     chan struct{}              // wakes the goroutine that enforces timeouts
+	blocked           querystats.Blocked
+	peerCancels       cancel.Forwarder
+	storedBytes       atomic.Int64  // size of the prepared statements of all sessions (session_limits.go)
+	sweepRequests     chan struct{} // wakes the goroutine that enforces timeouts
 	// disables the fast path for reads (the shortcut), for the test that compares it with the
 	// general path
 	noShortcut  atomic.Bool
@@ -166,10 +168,9 @@ type loopState struct {
 
 	numClients        atomic.Int64
 	counts            stats.Loop
-	handOversInFlight int                // sessions being handed over to the new process
-	freeRequestStates []*requestState    // free list of request states
-	freeStepSlices    [][]step           // free list of slices for cycle.Steps
-	stmtNames         prepared.NameCache // interned statement names
+	handOversInFlight int             // sessions being handed over to the new process
+	freeRequestStates []*requestState // free list of request states
+	requests          request.Loop
 	connSpecs         connSpecCache
 	speculationBudget readplan.SpeculationBudget
 
@@ -183,11 +184,13 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s := &Server{engine: engine, pool: p, board: board, watcher: watch, log: o.Log}
 	s.ctx, s.cancelCtx = context.WithCancel(context.Background())
 	for _, l := range engine.Loops() {
-		s.loops = append(s.loops, &loopState{
+		ls := &loopState{
 			loop: l, sessions: make(map[*session]struct{}), counts: stats.NewLoop(maxNodes),
-			freeStepSlices: make([][]step, 0, maxFreeStepSlices), connSpecs: make(connSpecCache),
+			connSpecs:   make(connSpecCache),
 			pendingAuth: handshake.Pending{Total: &s.numPendingAuth, Dropped: &s.counters.StrangersDropped},
-		})
+		}
+		ls.requests = request.Loop{Queries: &ls.counts.Queries, Blocked: &s.blocked}
+		s.loops = append(s.loops, ls)
 	}
 	s.mu.databases = make(map[string]*database)
 	s.mu.byPID = make(map[uint32]*session)
@@ -198,6 +201,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.mu.lastPID = randomSeed() // random, to avoid the IDs of clients handed over from another process
 	s.watchForReplacedServers()
 	s.startWALStream()
+	s.peerCancels.Background, s.peerCancels.Log = &s.background, o.Log
 	s.tokens = token.Shared{Board: board, Watcher: watch, Acked: &s.reads.Acked, Counters: &s.counters}
 	s.cluster = wait.Cluster{Board: board, Watcher: watch, Stream: s.stream}
 	s.catalogs = definitions.New(s.ctx, definitions.Options{

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -66,12 +67,12 @@ func (s *session) waitIfWritesPaused() error {
 // waitIfBatchMayWriteDuringPause waits until writes are not paused, unless the batch is outside a transaction
 // and can neither write nor begin a transaction. SET and SHOW do not wait, because sessions that
 // only read also send them to the leader.
-func (s *session) waitIfBatchMayWriteDuringPause(b *batch) error {
-	class := &b.class
-	onlyPrepares := !s.cycle.hasBind && !s.cycle.hasExecute
+func (s *session) waitIfBatchMayWriteDuringPause(b *request.Batch) error {
+	class := &b.Class
+	onlyPrepares := !s.req.HasBind && !s.req.HasExecute
 	onlySettings := class.SetsOnly || class.Reason == route.ReasonSetting || class.Reason == route.ReasonOwn
 	onlyReads := class.Kind != route.BeginReadOnly && s.mayRunOnFollower(b)
-	if !s.txn.IsOnServer() && b.complete && !b.mixesProtocols && (onlyPrepares || onlySettings || onlyReads) {
+	if !s.txn.IsOnServer() && b.Complete && !b.MixesProtocols && (onlyPrepares || onlySettings || onlyReads) {
 		return nil
 	}
 	return s.waitIfWritesPaused()
@@ -80,8 +81,8 @@ func (s *session) waitIfBatchMayWriteDuringPause(b *batch) error {
 // delayLeaderReadIfWritesPaused makes a read that was routed to the leader wait while writes are paused. This
 // applies only if a follower has refused the read, or if the read begins a transaction. It reports
 // whether the read may have waited, in which case a node must be chosen again.
-func (s *session) delayLeaderReadIfWritesPaused(b *batch, t *readAttempts) (waited bool, err error) {
-	if !t.followerRefused && b.class.Kind != route.BeginReadOnly {
+func (s *session) delayLeaderReadIfWritesPaused(b *request.Batch, t *readAttempts) (waited bool, err error) {
+	if !t.followerRefused && b.Class.Kind != route.BeginReadOnly {
 		return false, nil
 	}
 	waited = s.srv.WritesPaused() && !s.mayWrite

@@ -12,7 +12,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
-	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/token"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -55,13 +54,11 @@ type session struct {
 	affinity       readplan.Affinity
 	txn            txn.Txn
 	statements     prepared.Set
-	portalPurposes map[string]portalPurpose // the portals whose rows the proxy replaces, by name
 
 	queuedForLeader   int32 // index of the leader node while the session waits for a connection to it; otherwise noNode
 	sentinelPending   bool
-	readConflicted    bool // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
-	briefUse          bool // the next connection that the session acquires will be released after one response
-	defaultsUse       setting.DefaultsUse
+	readConflicted    bool        // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
+	briefUse          bool        // the next connection that the session acquires will be released after one response
 	shouldStopWaiting func() bool // reports whether to stop waiting for a pooled connection
 
 	runState
@@ -275,9 +272,9 @@ func (s *session) discardConn() {
 // notifications and notices to the client, and calls handleIdleConnLoss if the connection has
 // closed.
 func (s *session) handleIdleServerInput() error {
-	s.cycle.reset()
+	s.req.Reset()
 	var err error
-	for err == nil && (s.held.Conn.Net.Readable() || s.cycle.ServerBytesLeft > 0) { // a partly forwarded message must be completed first
+	for err == nil && (s.held.Conn.Net.Readable() || s.req.ServerBytesLeft > 0) { // a partly forwarded message must be completed first
 		if !s.held.Conn.Net.Readable() {
 			if err = s.awaitIO(); err != nil {
 				return err
@@ -291,7 +288,7 @@ func (s *session) handleIdleServerInput() error {
 	if !errors.As(err, &lost) {
 		return err
 	}
-	if s.cycle.ServerBytesLeft > 0 {
+	if s.req.ServerBytesLeft > 0 {
 		return errSessionEnded
 	}
 	return s.handleIdleConnLoss(lost)
@@ -301,7 +298,7 @@ func (s *session) handleIdleServerInput() error {
 // error if the session cannot continue. The loss of an open transaction is reported with the next
 // request.
 func (s *session) handleIdleConnLoss(lost *connLostError) error {
-	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
+	clientErr := newConnLossClientError(lost.cause, s.req.FatalErr)
 	if s.held.OnLeader && s.txn.IsOnServer() {
 		s.recordRead() // a transaction's reads on the leader are otherwise recorded when it ends
 	}

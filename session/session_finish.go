@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -11,12 +12,12 @@ import (
 // finishBatch completes a batch; err is the result of running it. It first runs the proxy's own
 // queries that follow the batch, then sends ReadyForQuery to the client, and finally keeps or
 // releases the connection.
-func (s *session) finishBatch(b *batch, err error) error {
-	c := &s.cycle
+func (s *session) finishBatch(b *request.Batch, err error) error {
+	c := &s.req.Cycle
 	if c.EndsWithProxySync {
 		c.ReadyStatus = c.InternalStatus
 	}
-	if c.inReadOnlyBlock && c.InternalStatus != wire.Idle && s.held.Conn != nil {
+	if c.InReadOnlyBlock && c.InternalStatus != wire.Idle && s.held.Conn != nil {
 		s.held.Conn.Unfit = true
 	}
 	if err == nil {
@@ -33,26 +34,26 @@ func (s *session) finishBatch(b *batch, err error) error {
 		}
 		return newTxnInStatementModeError()
 	}
-	if s.txn.ServerStatus() == wire.Failed && c.ReadyStatus == wire.Failed && c.failedWithoutEffect() {
-		c.class.Pin = route.PinNone // the failed transaction refused the batch's first statement
+	if s.txn.ServerStatus() == wire.Failed && c.ReadyStatus == wire.Failed && c.FailedWithoutEffect() {
+		c.Class.Pin = route.PinNone // the failed transaction refused the batch's first statement
 	}
-	if s.held.OnLeader && s.batchEndedTxn() {
+	if s.held.OnLeader && s.req.EndedTxn() {
 		s.txn.RecordChainOnLeader()
 	}
-	s.txn.FinishBatch(c.ReadyStatus, c.failed)
+	s.txn.FinishBatch(c.ReadyStatus, c.Failed)
 	if !s.txn.IsOnServer() {
-		s.portalPurposes = nil // portals end with their transaction
+		s.req.ForgetPortals()
 		s.forgetExportedSnapshots()
 	}
 	// invalidate the catalog before the client can tell another session about the commit
-	if s.recordDDL(&c.class); !s.txn.IsOnServer() {
-		s.invalidateCatalogAfterDDL()
+	if s.req.RecordDDL(&c.Class); !s.txn.IsOnServer() {
+		s.req.InvalidateCatalogAfterDDL()
 	}
-	if c.class.Signals && c.hasBind {
+	if c.Class.Signals && c.HasBind {
 		s.cancelOrTerminateTargetClient()
 		s.detectTerminatedBackends()
 	}
-	if !c.readyForwarded && !c.EndsWithProxySync {
+	if !c.ReadyForwarded && !c.EndsWithProxySync {
 		s.reportAbortedTxn()
 		s.writeTokenAndReadyForQuery()
 	}
@@ -60,22 +61,22 @@ func (s *session) finishBatch(b *batch, err error) error {
 		return err
 	}
 	if s.held.Conn != nil {
-		return s.keepOrReleaseConn(&c.class)
+		return s.keepOrReleaseConn(&c.Class)
 	}
 	return nil
 }
 
 // updateTokenAndSettings updates the session after a batch: first its token, then its settings.
 func (s *session) updateTokenAndSettings() error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	c.ConsumeBatch(&s.front.In)
 	if err := s.updateToken(); err != nil {
 		return err
 	}
-	if c.class.Local && c.hasExecute && !c.failedWithoutEffect() {
+	if c.Class.Local && c.HasExecute && !c.FailedWithoutEffect() {
 		// record the custom settings now; the connection may be released before their values are
 		// queried
-		s.settings.RecordLocalCustom(c.class.Made())
+		s.settings.RecordLocalCustom(c.Class.Made())
 	}
 	if err := s.restoreStartupDefaults(); err != nil {
 		return err
@@ -85,7 +86,7 @@ func (s *session) updateTokenAndSettings() error {
 			return err
 		}
 	}
-	if s.mayChangeSettings() {
+	if s.req.MayChangeSettings() {
 		return s.refreshSettings()
 	}
 	return nil
@@ -100,10 +101,10 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	switch {
 	case isLost && errors.Is(lost.cause, errCommitUnconfirmed):
 		return true, s.handleConnLossDuringBatch(lost)
-	case isLost && s.cycle.ReadyStatus == wire.Idle && s.held.Pins == route.PinNone && !s.mayChangeSettings():
+	case isLost && s.req.ReadyStatus == wire.Idle && s.held.Pins == route.PinNone && !s.req.MayChangeSettings():
 		s.handleConnLossInFollowUpQuery() // the client's response is complete; only a query that the proxy had appended was lost
 		return false, nil
-	case isLost && s.cycle.readyForwarded:
+	case isLost && s.req.ReadyForwarded:
 		return true, s.handleConnLossAfterResponse(lost)
 	case isLost:
 		return true, s.handleConnLossDuringBatch(lost)
@@ -119,7 +120,7 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 func (s *session) writeTokenAndReadyForQuery() {
 	ready := s.txn.Status()
 	// A client that uses LISTEN may not expect any message here that PostgreSQL would not send.
-	if s.token.Memory.IsTokenReportDue() && s.token.IsReported() && !s.cycle.class.Listen {
+	if s.token.Memory.IsTokenReportDue() && s.token.IsReported() && !s.req.Class.Listen {
 		var text [64]byte
 		token := string(s.srv.board.View().Token(s.token.Memory.TakeTokenReport()).Append(text[:0]))
 		s.front.Out.AppendMessage(s.held.Conn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
@@ -129,7 +130,7 @@ func (s *session) writeTokenAndReadyForQuery() {
 
 // updateToken advances the session's token to cover what the batch wrote or read.
 func (s *session) updateToken() error {
-	c := &s.cycle
+	c := &s.req.Cycle
 	if s.srv.options().IgnorePositions {
 		return nil
 	}
@@ -137,24 +138,24 @@ func (s *session) updateToken() error {
 	if s.held.OnLeader && c.Snapshot.Xmax != 0 {
 		s.srv.tokens.LeaderSnapshot.Store(c.Snapshot, s.held.Epoch)
 	}
-	if c.commit != noCommit && c.ReadyStatus != wire.Idle {
+	if c.Commit != request.NoCommit && c.ReadyStatus != wire.Idle {
 		s.finishChainedCommit()
 		return nil
 	}
-	c.commit = noCommit // cleared because the rest of this function records the commit
-	if !s.held.OnLeader || c.ReadyStatus != wire.Idle || !c.mayCommit {
-		if s.token.TracksReads && (!s.held.OnLeader || c.ReadyStatus == wire.Idle && c.class.Reason != route.ReasonSetting) {
+	c.Commit = request.NoCommit // cleared because the rest of this function records the commit
+	if !s.held.OnLeader || c.ReadyStatus != wire.Idle || !c.MayCommit {
+		if s.token.TracksReads && (!s.held.OnLeader || c.ReadyStatus == wire.Idle && c.Class.Reason != route.ReasonSetting) {
 			s.recordRead()
 		}
 		return nil
 	}
-	if !s.fetchesLSNAfterCommit() && !c.lsnQueued {
+	if !s.fetchesLSNAfterCommit() && !c.LsnQueued {
 		s.token.RecordWrite(node)
 		return nil
 	}
 	s.loopState.counts.CommitLSNQueries++
 	at := c.LSN
-	if !c.lsnQueued {
+	if !c.LsnQueued {
 		var err error
 		if at, err = s.queryLSN(oidInsertLSN); err != nil {
 			return err
@@ -169,7 +170,7 @@ func (s *session) recordRead() {
 	if node := s.held.Conn.Node; s.held.OnLeader {
 		s.token.RecordLeaderRead(node)
 	} else {
-		s.token.RecordFollowerRead(node, s.cycle.Snapshot.Xmax)
+		s.token.RecordFollowerRead(node, s.req.Snapshot.Xmax)
 	}
 }
 
@@ -177,12 +178,12 @@ func (s *session) recordRead() {
 // transaction or has state on that connection (a pin), such as LISTEN. It first records any such
 // state that the batch created or removed.
 func (s *session) keepOrReleaseConn(class *route.Class) error {
-	s.recordDeallocateOrDiscard(class)
+	s.req.RecordDeallocateOrDiscard(class)
 	if s.poolMode == ModeSession && (s.held.OnLeader || s.readOnly) && !sqltext.IsRead(class.Kind) {
 		class.Pin |= route.PinMode
 	}
-	s.pinConnForSessionState(class)
-	if s.held.Unresolved != nil || s.batchHasUnclassifiedStatements() {
+	s.req.RecordPins(class)
+	if s.held.Unresolved != nil || s.req.HasUnresolved() {
 		s.saveUnclassifiedStatements()
 	}
 	if s.sentinelPending && !s.txn.IsOnServer() {
@@ -190,17 +191,17 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 			return err
 		}
 	}
-	for _, name := range s.cycle.removedDatabases {
+	for _, name := range s.req.RemovedDatabases {
 		s.srv.catalogs.InvalidateDatabase(name)
 	}
-	if s.cycle.hasBind || s.cycle.hasExecute {
+	if s.req.HasBind || s.req.HasExecute {
 		s.txn.RecordEffects(class)
 	}
-	if class.Temporary && s.cycle.hasExecute {
+	if class.Temporary && s.req.HasExecute {
 		s.statements.ExpireCopies()
 	}
-	if s.cycle.unexecutedPortals > 0 {
-		s.txn.RecordUnexecutedPortals(class, !s.held.OnLeader && s.bindsCommand())
+	if s.req.UnexecutedPortals > 0 {
+		s.txn.RecordUnexecutedPortals(class, !s.held.OnLeader && s.req.BindsCommand())
 	}
 	if s.txn.IsOnServer() {
 		return nil

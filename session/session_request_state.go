@@ -5,6 +5,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/reuse"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 )
@@ -22,17 +23,14 @@ type requestState struct {
 	cluster   clusterFacts  // for that plan
 	readQueue readQueue
 	reserved  reservedConn
-	cycle     cycle
+	req       request.Request
 	// commands that give the connection the session's settings, to be sent before the next batch
 	pendingSettings *setting.Change
-	settingsDenied  bool // a server has denied the session's settings during this batch
-	mayWrite        bool // the request may write, and has passed the check for paused writes
-	hasExported     bool // the session has entries in its database's exportedSnapshots
-	requestWasSplit bool // the client has a response to an earlier part of its current request
-	// the current transaction may have changed client_min_messages (write_sync_commit.go)
-	txnMaySuppressWarnings bool
-	txnStart               time.Duration // loop clock time at which the current transaction began
-	closeCause             error         // why the proxy closed the held connection
+	settingsDenied  bool          // a server has denied the session's settings during this batch
+	mayWrite        bool          // the request may write, and has passed the check for paused writes
+	hasExported     bool          // the session has entries in its database's exportedSnapshots
+	txnStart        time.Duration // loop clock time at which the current transaction began
+	closeCause      error         // why the proxy closed the held connection
 
 	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
 	capture *capturedResponse // if not nil, the response is written here instead of to the client
@@ -65,6 +63,10 @@ func (s *session) connectRequestState() {
 		ID: s.id, DB: s.db.Database, CustomReads: &s.db.customReads, UsesCurrval: &s.user.usesCurrval,
 		Held: &s.held, Settings: &s.settings, Txn: &s.txn,
 	}
+	s.req.Deps = request.Deps{
+		Session: (*host)(s), Client: &s.front, Settings: &s.settings, Statements: &s.statements, Txn: &s.txn, Held: &s.held, Reuse: &s.reuse,
+		DB: s.db.Database, Loop: &s.loopState.requests, Database: s.connSpec.login.Database, Fingerprint: s.connSpec.fingerprint, PID: s.pid,
+	}
 }
 
 // releaseRequestStateIfIdle clears the session's per-request state and returns it to the event
@@ -75,7 +77,7 @@ func (s *session) releaseRequestStateIfIdle() {
 		return
 	}
 	rs.front.Out.Shrink()
-	rs.cycle.releaseBuffers(s.loopState)
+	rs.req.ReleaseBuffers(&s.loopState.requests)
 	if !s.ended && (s.held.Conn != nil || s.txn.IsOpen() || s.settings.HasDeferred() || rs.hasPendingData()) {
 		return
 	}

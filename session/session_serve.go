@@ -3,6 +3,7 @@ package session
 import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -16,37 +17,40 @@ import (
 
 // serveNextBatch reads one batch from the client and serves it.
 func (s *session) serveNextBatch() error {
-	if s.cycle.Steps == nil {
-		s.cycle.Steps = s.loopState.takeStepSliceFromFreeList()
+	if s.req.Steps == nil {
+		s.req.Steps = s.loopState.requests.TakeSteps()
 	}
-	s.cycle.reset()
+	s.req.Reset()
 	defer s.cleanUpAfterBatch()
+	s.req.SkipsBlockCheck = s.onShortcut() || s.capture != nil // a read on the shortcut has been checked, and may be running
 	if !s.onShortcut() {
 		s.reuse.CatalogID = s.db.Catalog().ID()
 	}
-	b, err := s.readBatch()
+	b := s.loopState.requests.TakeBatch()
+	defer s.loopState.requests.ReturnBatch(b)
+	err := s.req.Read(b)
 	if err != nil {
 		s.resetAndReleaseConn()
 		return err
 	}
-	if len(s.cycle.Steps) == 0 && !b.complete && b.size > 0 { // the input held only messages that are ignored
-		s.front.In.Consume(b.size)
+	if len(s.req.Steps) == 0 && !b.Complete && b.Size > 0 { // the input held only messages that are ignored
+		s.front.In.Consume(b.Size)
 		return nil
 	}
-	s.cycle.class, s.cycle.BatchLen, s.cycle.AwaitingSync = b.class, b.size, !b.complete
+	s.req.Class, s.req.BatchLen, s.req.AwaitingSync = b.Class, b.Size, !b.Complete
 	served := s.onShortcut()
 	if served {
-		err = s.finishReadOnGeneralPath(&b)
-	} else if s.mayUseBufferedCursor(&b) && !b.startsBlocked {
-		served, err = s.serveBufferedCursor(&b)
+		err = s.finishReadOnGeneralPath(b)
+	} else if s.mayUseBufferedCursor(b) && !b.StartsBlocked {
+		served, err = s.serveBufferedCursor(b)
 	}
 	if !served && err == nil {
 		if err = s.awaitResumeAndApplyConfig(); err == nil {
-			err = s.dispatchBatch(&b)
+			err = s.dispatchBatch(b)
 		}
 	}
 	if err == nil {
-		s.saveTxnPolicy(&b)
+		s.saveTxnPolicy(b)
 	}
 	if e, ok := asNonFatalError(err); ok {
 		err = s.failBatch(e)
@@ -57,7 +61,7 @@ func (s *session) serveNextBatch() error {
 		err = errSessionStateLost
 	}
 	s.countFinishedRequest()
-	s.requestWasSplit = b.split == splitAllowed && !s.cycle.failed && (b.leadingBegin || b.endsWithFlush)
+	s.req.WasSplit = b.Split == request.SplitAllowed && !s.req.Failed && (b.LeadingBegin || b.EndsWithFlush)
 	s.servingRequest, s.mayWrite = false, false
 	return err
 }
@@ -92,15 +96,15 @@ func (s *session) failBatch(e *wire.Error) error {
 
 // dispatchBatch chooses how to serve a batch: on the connection that the session already holds, in
 // the proxy without a server, as a read that may go to a follower, or on the leader.
-func (s *session) dispatchBatch(b *batch) error {
+func (s *session) dispatchBatch(b *request.Batch) error {
 	if err := s.checkForAbortedTxn(b); err != nil {
 		return err
 	}
-	if s.txn.HasUnreportedError() && b.class.Kind != route.Rollback {
+	if s.txn.HasUnreportedError() && b.Class.Kind != route.Rollback {
 		return s.reportLostTxn(b)
 	}
-	if b.startsBlocked && !b.mixesProtocols {
-		return blockedError(s.cycle.blocked)
+	if b.StartsBlocked && !b.MixesProtocols {
+		return request.BlockedError(s.req.Blocked)
 	}
 	if err := s.chooseBatchPolicy(b); err != nil {
 		return err
@@ -108,7 +112,7 @@ func (s *session) dispatchBatch(b *batch) error {
 	if s.beginsTxnInStatementMode(b) {
 		return errTransactionBlock
 	}
-	endsTxn := b.class.Kind == route.Commit || b.class.Kind == route.Rollback
+	endsTxn := b.Class.Kind == route.Commit || b.Class.Kind == route.Rollback
 	if s.held.Conn == nil && !s.txn.IsLost() && !(s.txn.IsDeferred() && endsTxn) {
 		if err := s.checkForLostWrites(); err != nil {
 			return err
@@ -119,15 +123,15 @@ func (s *session) dispatchBatch(b *batch) error {
 			return err
 		}
 	}
-	if b.shownVariables != nil {
+	if b.ShownVariables != nil {
 		if err := s.updateTokenBeforeShow(b); err != nil {
 			return err
 		}
 	}
 	s.briefUse = s.onlyPreparesOrDescribes(b)
-	s.checkIfBatchUsesStartupDefaults()
-	if b.class.Reads != "" {
-		s.settings.RecordCustomReads(&s.db.customReads, b.class.Reads)
+	s.req.FindDefaultsUse()
+	if b.Class.Reads != "" {
+		s.settings.RecordCustomReads(&s.db.customReads, b.Class.Reads)
 	}
 	if follower, err := s.followerOfImportedSnapshot(b); err != nil {
 		return err
@@ -141,65 +145,58 @@ func (s *session) dispatchBatch(b *batch) error {
 	} else if deferred, err := s.deferBegin(b); deferred {
 		return err
 	}
-	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || s.startsWithLongMessage(b, wire.Query)) && s.held.Conn != nil && !s.held.OnLeader && !s.readOnly && s.txn.Status() == wire.Failed {
+	if ((b.Class.Chain || b.Class.Multi) && s.req.HasBind || s.req.StartsWithLongMessage(b, wire.Query)) && s.held.Conn != nil && !s.held.OnLeader && !s.readOnly && s.txn.Status() == wire.Failed {
 		if err := s.moveFailedTxnToLeader(b); err != nil {
 			return s.finishBatch(b, err)
 		}
 	}
-	if s.policy.Current.Advise && s.cycle.hasExecute && b.shownVariables == nil {
+	if s.policy.Current.Advise && s.req.HasExecute && b.ShownVariables == nil {
 		s.recordDryRun(b)
 	}
 	switch {
 	case s.held.Conn != nil:
 		return s.serveOnHeldConn(b)
-	case s.needsNoServer(b):
+	case s.req.NeedsNoServer(b):
 		return s.respondWithoutServer()
 	case s.txn.IsLost():
 		return s.runBatchAfterTxnConnLoss(b)
-	case b.complete && s.mayRunOnFollower(b) && b.class.Kind == route.BeginReadOnly:
+	case b.Complete && s.mayRunOnFollower(b) && b.Class.Kind == route.BeginReadOnly:
 		return s.serveReadOnlyBegin(b)
-	case b.complete && s.mayRunOnFollower(b):
+	case b.Complete && s.mayRunOnFollower(b):
 		return s.serveRead(b)
 	default:
 		return s.serveWrite(b)
 	}
 }
 
-// needsNoServer reports whether the proxy can respond to a batch without a server.
-func (s *session) needsNoServer(b *batch) bool {
-	// A batch that has a Parse but no Sync yet shares a transaction with the messages that follow,
-	// so it needs a server. A Close in front of a long message must not be answered early (flushUnlessEarly).
-	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0 && (b.endsWithFlush || s.cycle.IsFull()))
-}
-
 // onlyPreparesOrDescribes reports whether the batch only prepares or describes statements, so that its
 // connection is released after one response, whatever the outcome.
-func (s *session) onlyPreparesOrDescribes(b *batch) bool {
-	return b.complete && !s.cycle.hasBind && b.class.Prepared == route.PreparedNone && s.poolMode != ModeSession
+func (s *session) onlyPreparesOrDescribes(b *request.Batch) bool {
+	return b.Complete && !s.req.HasBind && b.Class.Prepared == route.PreparedNone && s.poolMode != ModeSession
 }
 
 // mayRunOnFollower reports whether a follower may serve the batch.
-func (s *session) mayRunOnFollower(b *batch) bool {
-	return !b.mixesProtocols && !s.settings.DefaultSerializable && !s.settings.WouldExceedLimit(&b.class) && (sqltext.IsRead(b.class.Kind) && (b.class.Reads == "" || s.settings.HasAll(b.class.Reads)) ||
-		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
+func (s *session) mayRunOnFollower(b *request.Batch) bool {
+	return !b.MixesProtocols && !s.settings.DefaultSerializable && !s.settings.WouldExceedLimit(&b.Class) && (sqltext.IsRead(b.Class.Kind) && (b.Class.Reads == "" || s.settings.HasAll(b.Class.Reads)) ||
+		b.Class.Kind == route.BeginReadOnly || b.Class.SetsOnAnyServer())
 }
 
 // respondWithoutServer responds to a batch that needs no server, such as a lone Sync or a Close of
 // statements.
 func (s *session) respondWithoutServer() error {
-	for i := range s.cycle.Steps {
-		st := &s.cycle.Steps[i]
+	for i := range s.req.Steps {
+		st := &s.req.Steps[i]
 		st.Action = exchange.ActionRespond
 		if st.Type == wire.Sync {
-			s.cycle.ReadyStatus = s.txn.Status()
+			s.req.ReadyStatus = s.txn.Status()
 		}
 	}
-	if s.cycle.ReadyStatus != 0 {
-		s.cycle.Steps = s.cycle.Steps[:len(s.cycle.Steps)-1]
+	if s.req.ReadyStatus != 0 {
+		s.req.Steps = s.req.Steps[:len(s.req.Steps)-1]
 	}
-	s.front.In.Consume(s.cycle.BatchLen)
+	s.front.In.Consume(s.req.BatchLen)
 	s.respondToProxyHandledMessages()
-	if s.cycle.ReadyStatus != 0 {
+	if s.req.ReadyStatus != 0 {
 		return s.sendReadyForQuery()
 	}
 	return s.flushToClient()
@@ -214,7 +211,7 @@ var errPinnedToFollower = &wire.Error{
 
 // serveOnHeldConn runs a batch on the connection that the session already holds, because of an open
 // transaction or session state such as LISTEN.
-func (s *session) serveOnHeldConn(b *batch) error {
+func (s *session) serveOnHeldConn(b *request.Batch) error {
 	s.held.Conn.Net.OnReady(nil)
 	if s.held.OnLeader {
 		if err := s.waitIfBatchMayWriteDuringPause(b); err != nil {
@@ -225,28 +222,28 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		if !s.txn.IsOpen() && s.held.Pins != route.PinNone {
 			return errPinnedToFollower
 		}
-		if !b.complete && !b.endsWithFlush {
+		if !b.Complete && !b.EndsWithFlush {
 			if err := s.prepareFollowerTxnForCutBatch(b); err != nil {
 				return s.finishBatch(b, err)
 			}
 		}
 	}
 	partial := s.mayEndWithProxySync(b)
-	b.complete = b.complete || partial
-	var onFollower followerBatch
+	b.Complete = b.Complete || partial
+	var onFollower request.FollowerBatch
 	if !s.held.OnLeader {
 		entry, err := s.moveTxnIfNeeded(b)
 		if err != nil {
 			return s.finishBatch(b, err)
 		}
 		if partial = partial && !s.held.OnLeader; s.held.OnLeader {
-			b.complete = !b.endsWithFlush && b.complete
+			b.Complete = !b.EndsWithFlush && b.Complete
 		} else {
-			s.linkMessagesToPortals(b)
-			onFollower = s.describeFollowerBatch(b, entry)
+			s.req.LinkMessagesToPortals(b)
+			onFollower = s.req.DescribeFollowerBatch(b, entry)
 		}
 	}
-	s.cycle.EndsWithProxySync, s.cycle.forwardParams, s.cycle.AwaitingSync = partial, partial, !b.complete
+	s.req.EndsWithProxySync, s.req.ForwardParams, s.req.AwaitingSync = partial, partial, !b.Complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
 	if !s.txn.IsOpen() && (s.held.OnLeader || s.readOnly) {
 		if err := s.syncSettingsOnHeldConn(b); err != nil {
@@ -254,14 +251,14 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	s.countStatements(b, placement.WhyConnectionHeld)
-	if s.held.OnLeader && b.class.Kind == route.Write && s.countsAsWrite(b) {
+	if s.held.OnLeader && b.Class.Kind == route.Write && s.req.CountsAsWrite(b) {
 		s.loopState.counts.Nodes[s.held.Conn.Node].Writes++
 	}
 	err := s.finishBatch(b, s.runBatch(b, false))
 	if err == nil {
 		err = s.recordFollowerBatch(&onFollower)
 	}
-	if s.cycle.EndsWithProxySync && s.cycle.failed && err == nil {
+	if s.req.EndsWithProxySync && s.req.Failed && err == nil {
 		var done bool
 		if done, err = s.discardRestOfBatch(); done {
 			err = s.sendReadyForQuery()
@@ -273,8 +270,8 @@ func (s *session) serveOnHeldConn(b *batch) error {
 // mayEndWithProxySync reports whether the proxy ends a batch that the client has only flushed with a
 // Sync of its own, so that it can set up or change the connection before the next messages. A Sync has
 // no effect in a transaction block. But it would commit statements that follow the end of the block.
-func (s *session) mayEndWithProxySync(b *batch) bool {
-	if !b.endsWithFlush || s.held.OnLeader && b.class.Multi && b.class.MayEndTransaction() {
+func (s *session) mayEndWithProxySync(b *request.Batch) bool {
+	if !b.EndsWithFlush || s.held.OnLeader && b.Class.Multi && b.Class.MayEndTransaction() {
 		return false
 	}
 	return s.txn.Status() == wire.Failed || s.txn.Status() == wire.InTx && (!s.held.OnLeader && !s.readOnly || s.briefUse)
@@ -282,21 +279,21 @@ func (s *session) mayEndWithProxySync(b *batch) bool {
 
 // recordRoute records, for SHOW lsnproxy.node, that a batch runs on the session's current server
 // connection. It is used for batches that did not go through read routing.
-func (s *session) recordRoute(b *batch, why placement.Why) {
-	if b.shownVariables == nil {
-		s.lastRoute = routeDecision{node: s.held.Conn.Node, onLeader: s.held.OnLeader, why: why, reason: b.class.Reason, cause: b.cause, level: s.policy.Current.Level, view: s.srv.board.View()}
+func (s *session) recordRoute(b *request.Batch, why placement.Why) {
+	if b.ShownVariables == nil {
+		s.lastRoute = routeDecision{node: s.held.Conn.Node, onLeader: s.held.OnLeader, why: why, reason: b.Class.Reason, cause: b.Cause, level: s.policy.Current.Level, view: s.srv.board.View()}
 	}
 }
 
 // serveWrite runs a batch on the leader. It retries on another connection if the session's settings
 // cannot be applied, because settings left by another session may be the cause. It also retries a
 // BEGIN whose connection turns out to be closed, because BEGIN has no lasting effect.
-func (s *session) serveWrite(b *batch) error {
+func (s *session) serveWrite(b *request.Batch) error {
 	if err := s.waitIfBatchMayWriteDuringPause(b); err != nil {
 		return err
 	}
 	s.token.TracksReads = true
-	beginsTxn := b.class.Kind == route.Begin
+	beginsTxn := b.Class.Kind == route.Begin
 	for attempt := 1; ; attempt++ {
 		node, err := s.acquireLeaderConnForBatch(b)
 		if err == nil {
@@ -305,15 +302,15 @@ func (s *session) serveWrite(b *batch) error {
 			}
 			s.recordRoute(b, placement.WhyNotRead)
 			s.countStatements(b, placement.WhyNotRead)
-			if s.countsAsWrite(b) {
+			if s.req.CountsAsWrite(b) {
 				s.loopState.counts.Nodes[node].Writes++
 			}
 			err = s.runBatch(b, beginsTxn)
 		}
-		lost := beginsTxn && s.held.Conn != nil && s.cycle.responseHeld && isRecoverableConnLoss(err)
+		lost := beginsTxn && s.held.Conn != nil && s.req.ResponseHeld && isRecoverableConnLoss(err)
 		// resetting the connection failed because of another session's state, so this attempt does
 		// not count
-		if isSettingsSyncError(err) && s.cycle.resetsConn {
+		if isSettingsSyncError(err) && s.req.ResetsConn {
 			attempt--
 		}
 		if !isSettingsSyncError(err) && !lost || s.waiter.Cancelled || attempt == maxLeaderAttempts {
@@ -322,9 +319,9 @@ func (s *session) serveWrite(b *batch) error {
 		s.front.Out.Reset(s.held.Conn)
 		s.releaseServerWriteBuffer()
 		s.discardConn()
-		s.cycle.resetsConn = false
-		if s.cycle.responseHeld { // the batch had already been sent, directly after the commands that apply the settings
-			s.cycle.resetForRetry()
+		s.req.ResetsConn = false
+		if s.req.ResponseHeld { // the batch had already been sent, directly after the commands that apply the settings
+			s.req.ResetForRetry()
 		}
 	}
 }
@@ -334,12 +331,12 @@ const maxLeaderAttempts = 3
 
 // acquireLeaderConnForBatch waits until the commits that the session has seen on followers are visible on the
 // leader. It then acquires a leader connection and applies the session's settings to it.
-func (s *session) acquireLeaderConnForBatch(b *batch) (node int, err error) {
+func (s *session) acquireLeaderConnForBatch(b *request.Batch) (node int, err error) {
 	if s.readOnly {
 		return s.acquireFollowerConn(b)
 	}
 	for {
-		epoch, err := s.token.AwaitLeader(&b.class)
+		epoch, err := s.token.AwaitLeader(&b.Class)
 		if err != nil {
 			return noNode, err
 		}

@@ -197,7 +197,7 @@ func (s *session) endIdleSession(e *wire.Error) {
 		s.close(e)
 		return
 	}
-	if s.cycle.ServerBytesLeft == 0 { // an error cannot be sent in the middle of another message
+	if s.req.ServerBytesLeft == 0 { // an error cannot be sent in the middle of another message
 		_, _ = s.client.TryWrite(e.Append(nil))
 	}
 	s.front.ReadingSince = 0

@@ -1,12 +1,5 @@
 package session
 
-import (
-	"strings"
-
-	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/wire"
-)
-
 // An extension defines its settings when a server process loads its library, at the first use of
 // one of its functions. The session may have used the extension only on another connection. So
 // before a statement reads a custom setting that the session has not set, the proxy makes the
@@ -20,29 +13,10 @@ const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.
 
 // loadExtensionLibraries makes the server load the libraries of extension types, if the batch needs them.
 func (s *session) loadExtensionLibraries() error {
-	catalog := s.catalogWithMissingLibraries()
+	catalog := s.req.CatalogWithMissingLibraries()
 	if catalog == nil {
 		return nil
 	}
 	s.held.Conn.LibrariesOf = catalog.ID()
-	return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.cycle.ExtendedQuery(loadLibrariesQuery) }) })
-}
-
-// catalogWithMissingLibraries returns the database's catalog if the batch may read settings that its libraries define,
-// and the held connection has not loaded them. Otherwise it returns nil.
-func (s *session) catalogWithMissingLibraries() *route.Catalog {
-	names := s.cycle.class.Reads
-	if names == "" || s.txn.ServerStatus() == wire.Failed {
-		return nil
-	}
-	catalog := s.db.LastLoad().Catalog
-	if catalog == nil || !catalog.HasLibraryTypes() || s.held.Conn.LibrariesOf == catalog.ID() {
-		return nil
-	}
-	for name := range strings.FieldsSeq(names) {
-		if s.settings.Current.Values[name] == "" {
-			return catalog
-		}
-	}
-	return nil
+	return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.req.ExtendedQuery(loadLibrariesQuery) }) })
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -23,8 +24,8 @@ import (
 // syncSettings applies the session's settings to its server connection before the batch runs. The
 // SET commands are sent together with the batch if their failure is certain to keep the batch from
 // running. Otherwise syncSettings sends them first and waits for the result.
-func (s *session) syncSettings(b *batch) error {
-	if !s.planSettings() || b.complete && !b.class.MayEndTransaction() {
+func (s *session) syncSettings(b *request.Batch) error {
+	if !s.planSettings() || b.Complete && !b.Class.MayEndTransaction() {
 		return nil
 	}
 	return s.runInternalQueries(func() error {
@@ -36,7 +37,7 @@ func (s *session) syncSettings(b *batch) error {
 
 // syncSettingsOnHeldConn applies the startup values that a reset has removed from the held connection. A pinned
 // connection must outlast an error, such as a cancel, so there the commands run apart from the batch.
-func (s *session) syncSettingsOnHeldConn(b *batch) error {
+func (s *session) syncSettingsOnHeldConn(b *request.Batch) error {
 	if s.held.Pins == route.PinNone {
 		return s.syncSettings(b)
 	}
@@ -64,8 +65,8 @@ func (s *session) applySettingsAlone(change *setting.Change) error {
 			if _, err := s.queryValue(sql); err != nil {
 				return err
 			}
-			if s.cycle.ErrorResponse != nil {
-				return wire.DecodeError(s.cycle.ErrorResponse)
+			if s.req.ErrorResponse != nil {
+				return wire.DecodeError(s.req.ErrorResponse)
 			}
 		}
 		return nil
@@ -83,7 +84,7 @@ func (s *session) planSettings() bool {
 	want := s.settings.WantedOn(c, &s.srv.rejectedSettings)
 	var p setting.Change
 	current := c.Set
-	s.cycle.resetsConn = reset
+	s.req.ResetsConn = reset
 	if reset || s.settingsDenied && c.Triggered == nil { // a reset would remove a login trigger's custom settings
 		s.srv.counters.ServerResets.Add(1)
 		p, c.Writer, current = setting.DiffAfterReset(want, s.held.OnLeader), 0, nil
@@ -98,7 +99,7 @@ func (s *session) planSettings() bool {
 		p.DiscardPlans()
 		c.Plans = backend.Plans{DiscardedAt: backend.Tick()}
 	}
-	s.cycle.previousSettings = c.Set
+	s.req.PreviousSettings = c.Set
 	c.Settings, c.Set = s.settings.Current, want
 	clientsettings.RecordCustomOnConn(c)
 	if p.Empty() {

@@ -16,17 +16,17 @@ const beginSettingsTxn = "BEGIN ISOLATION LEVEL READ COMMITTED"
 // queuePendingSettings queues the commands that apply the session's settings to the connection.
 // beforeQuery is true if a Query message follows immediately.
 func (s *session) queuePendingSettings(beforeQuery bool) {
-	p, c := s.pendingSettings, &s.cycle
+	p, c := s.pendingSettings, &s.req.Cycle
 	s.pendingSettings = nil
 	switch {
-	case p.Immediate && !c.internal && !c.AwaitingSync && !c.inReadOnlyBlock && !s.txn.IsOnServer() && sqltext.IsRead(c.class.Kind) && !(beforeQuery && s.held.ServerKeepsImplicitTxn()):
+	case p.Immediate && !c.Internal && !c.AwaitingSync && !c.InReadOnlyBlock && !s.txn.IsOnServer() && sqltext.IsRead(c.Class.Kind) && !(beforeQuery && s.held.ServerKeepsImplicitTxn()):
 		s.queueSettingsInReadTxn(p.Commands)
 	case p.ChangesOnlyApplicationName():
-		c.Query(p.Commands[0], step{Purpose: exchange.PurposeSetApplicationName})
+		c.Query(p.Commands[0], exchange.Step{Purpose: exchange.PurposeSetApplicationName})
 	default:
 		c.UnnamedCommand(beginSettingsTxn, exchange.PurposeSyncSettings)
 		for _, sql := range p.Queries() {
-			c.Query(sql, step{Purpose: exchange.PurposeSyncSettings})
+			c.Query(sql, exchange.Step{Purpose: exchange.PurposeSyncSettings})
 		}
 	}
 }
@@ -36,19 +36,19 @@ func (s *session) queuePendingSettings(beforeQuery bool) {
 // command fails, the server skips the read.
 func (s *session) queueSettingsInReadTxn(commands []string) {
 	for _, sql := range commands {
-		s.cycle.UnnamedCommand(sql, exchange.PurposeSyncSettings)
+		s.req.UnnamedCommand(sql, exchange.PurposeSyncSettings)
 	}
-	s.cycle.Steps[len(s.cycle.Steps)-1].Purpose = exchange.PurposeEndSyncSettings
-	s.cycle.syncInClientTxn = true
+	s.req.Steps[len(s.req.Steps)-1].Purpose = exchange.PurposeEndSyncSettings
+	s.req.SyncInClientTxn = true
 }
 
 // restoreConnSettingsAfterRollback restores the proxy's record of the connection's previous settings, if the
 // session's settings were applied inside a client transaction that has now failed. The server has
 // rolled those settings back.
 func (s *session) restoreConnSettingsAfterRollback() {
-	if s.cycle.syncInClientTxn {
-		s.held.Conn.Settings, s.held.Conn.Set = nil, s.cycle.previousSettings
-		s.cycle.syncInClientTxn = false
+	if s.req.SyncInClientTxn {
+		s.held.Conn.Settings, s.held.Conn.Set = nil, s.req.PreviousSettings
+		s.req.SyncInClientTxn = false
 	}
 }
 

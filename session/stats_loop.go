@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/route"
 )
@@ -27,11 +28,11 @@ var WaitBounds = stats.WaitBounds
 
 // countStatements adds a batch's statements to the statistics, if the batch did not go through read
 // routing.
-func (s *session) countStatements(b *batch, why placement.Why) {
+func (s *session) countStatements(b *request.Batch, why placement.Why) {
 	counts := &s.loopState.counts
-	counts.Nodes[s.held.Conn.Node].Reads[s.policy.Current.Level][why] += b.numReads + b.numLeaderReads
-	if s.held.OnLeader && s.cycle.hasBind && b.class.Kind == route.Write {
-		counts.NonReads[b.class.Reason]++
+	counts.Nodes[s.held.Conn.Node].Reads[s.policy.Current.Level][why] += b.NumReads + b.NumLeaderReads
+	if s.held.OnLeader && s.req.HasBind && b.Class.Kind == route.Write {
+		counts.NonReads[b.Class.Reason]++
 	}
 }
 

@@ -3,9 +3,6 @@ package session
 import (
 	"slices"
 	"time"
-
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // trafficState holds a session's traffic counters and timestamps.
@@ -51,22 +48,6 @@ func (s *Server) Lately() []Traffic {
 	return nil
 }
 
-// countParseOrBind counts a Parse or Bind of a named statement in a finished batch.
-func countParseOrBind(t *Traffic, st *step) {
-	switch {
-	case st.Stmt == nil || st.Stmt.Unnamed:
-	case st.Type == wire.Bind:
-		t.Bound++
-	case st.Type == wire.Parse:
-		if st.Action != exchange.ActionConsume {
-			t.Parsed++
-		}
-		if st.Action != exchange.ActionRespond {
-			t.Prepared++
-		}
-	}
-}
-
 // countLogin counts a login and attaches the session to its database's counters.
 func (s *session) countLogin() {
 	s.traffic = s.loopState.counts.TrafficFor(s.connSpec.login.Database)
@@ -85,7 +66,7 @@ func (s *session) startRequestTimer() {
 
 // countFinishedRequest counts the finished request as a query if it executed a statement.
 func (s *session) countFinishedRequest() {
-	if s.cycle.hasExecute {
+	if s.req.HasExecute {
 		s.countQuery()
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -19,21 +19,10 @@ import (
 // wait for those connections. It may use the pool's spare connection (pool.Request.Brief). The spare
 // is never held across requests: the proxy rolls back there, and the transaction is optimistic again.
 
-// executesNothing reports whether a batch of an optimistic transaction leaves nothing on its server
-// that a later batch could need. That is so if it only prepares or describes statements, or if the
-// transaction has failed and the batch cannot end it.
-func (s *session) executesNothing(b *batch) bool {
-	if !b.complete && !b.endsWithFlush || s.txn.Record().NeedsServer() {
-		return false
-	}
-	staysFailed := !b.class.MayEndTransaction() || b.class.Savepoint == route.SavepointDefine || b.class.Savepoint == route.SavepointRelease
-	return !s.cycle.hasBind && !s.cycle.hasExecute || s.txn.Status() == wire.Failed && staysFailed
-}
-
-// serveWithoutWaitingForPool serves a batch for which executesNothing holds.
-func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
+// serveWithoutWaitingForPool serves a batch for which ExecutesNothing holds.
+func (s *session) serveWithoutWaitingForPool(b *request.Batch, toLeader bool) error {
 	s.briefUse = true
-	if toLeader && s.onlyParsesOrCloses() {
+	if toLeader && s.req.OnlyParsesOrCloses() {
 		s.readQueue.giveUp = s.giveUpSoon()
 	}
 	err := s.beginTxnOnServer(b, toLeader)
@@ -43,12 +32,12 @@ func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
 	} else if err != nil {
 		return err
 	}
-	entry := s.batchEntry(&b.class)
+	entry := s.req.TxnEntry(&b.Class)
 	if err = s.serveOnHeldConn(b); err != nil || s.held.Conn == nil || !s.txn.IsOpen() || !s.held.Group.IsOverLimit() {
 		return err
 	}
 	if s.txn.Status() == wire.InTx {
-		s.txn.Record().AddBatch(entry, s.cycle.portalEvents())
+		s.txn.Record().AddBatch(entry, s.req.PortalChanges())
 	}
 	s.makeTxnOptimisticAgain()
 	return nil
@@ -68,19 +57,6 @@ func (t giveUpAt) Exists() bool { return wait.HasPassed(topology.Instant(t)) }
 // giveUpSoon returns an Alternative that leaves time to open a connection, but not to wait for other clients.
 func (s *session) giveUpSoon() pool.Alternative {
 	return giveUpAt(wait.After(cmp.Or(time.Duration(s.srv.spareWait.Load()), spareConnTimeout)))
-}
-
-// onlyParsesOrCloses reports whether the proxy could respond to every message of the batch by
-// assuming that its statements are valid.
-func (s *session) onlyParsesOrCloses() bool {
-	for i := range s.cycle.Steps {
-		st := &s.cycle.Steps[i]
-		known := st.Type == wire.Parse || st.Type == wire.Close && st.TargetType == 'S' || st.Type == wire.Sync && st.Size == wire.HeaderLen
-		if !known || st.Form != exchange.FormNormal {
-			return false
-		}
-	}
-	return s.txn.Status() == wire.InTx
 }
 
 // makeTxnOptimisticAgain rolls back a transaction that has executed nothing on its server, and

@@ -4,6 +4,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/reuse"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -20,8 +21,8 @@ import (
 // leadingCommitOrRollback returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
 // command that the server will run. Otherwise text is nil.
 func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err error) {
-	if s.knowsFirstStatement() {
-		all := []byte(s.batchText())
+	if s.req.KnowsFirstStatement() {
+		all := []byte(s.req.FirstText())
 		text = route.First(all, s.settings.Syntax.StandardStrings)
 		class = route.Classify(text, s.settings.Syntax.StandardStrings, nil)
 		exits := class.Kind == route.Commit || class.Kind == route.Rollback || class.Reason == route.ReasonSavepoint
@@ -35,48 +36,15 @@ func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err
 	return nil, route.Class{}, err
 }
 
-// knowsFirstStatement reports whether the current batch executes its first statement before any other
-// message could fail, and whether the proxy can read that statement.
-func (s *session) knowsFirstStatement() bool {
-	steps := s.cycle.Steps
-	if s.settings.Syntax.Encoding != route.EncodingASCIISafe || len(steps) == 0 {
-		return false
-	}
-	if steps[0].Type == wire.Query {
-		return true
-	}
-	for len(steps) > 1 && steps[0].Type == wire.Close && steps[0].Form == exchange.FormNormal {
-		steps = steps[1:]
-	}
-	i := 0
-	if steps[0].Type == wire.Parse {
-		i = 1
-	}
-	if len(steps) < i+2 || steps[i].Type != wire.Bind || steps[i].Stmt == nil || i > 0 && steps[0].Stmt != steps[i].Stmt {
-		return false
-	}
-	execute := i + 1
-	if steps[execute].Type == wire.Describe && len(steps) > execute+1 {
-		execute++
-	}
-	return steps[execute].Type == wire.Execute && s.portalName(&steps[i]) == s.portalName(&steps[execute])
-}
-
-// portalName returns the portal name in a Bind or Execute message.
-func (s *session) portalName(st *step) string {
-	name, _, _ := wire.CString(s.stepBody(st))
-	return string(name)
-}
-
 // checkSyntax reports whether the server would accept an SQL string that may contain several
 // statements. It finds out by sending the string in a Parse. The server checks the grammar first,
 // and only then rejects multiple statements (exec_parse_message in tcop/postgres.c). The error
 // about multiple statements counts only if the client also sent the string in a Parse.
 func (s *session) checkSyntax(text []byte) (ok bool, err error) {
-	query := s.cycle.Steps[0].Type == wire.Query
+	query := s.req.Steps[0].Type == wire.Query
 	err = s.queryBeforeBatch(func() error {
-		err := s.queryIgnoringErrors(func() { s.cycle.ParseAsScratch(append(text, 0, 0, 0)) })
-		ok = s.cycle.ErrorResponse == nil || query && string(wire.Field(s.cycle.ErrorResponse, 'R')) == "exec_parse_message"
+		err := s.queryIgnoringErrors(func() { s.req.ParseAsScratch(append(text, 0, 0, 0)) })
+		ok = s.req.ErrorResponse == nil || query && string(wire.Field(s.req.ErrorResponse, 'R')) == "exec_parse_message"
 		return err
 	})
 	return ok, err
@@ -85,7 +53,7 @@ func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 // needsSetupAfterRollback reports whether a batch may need connection setup, such as preparing a
 // statement, that a failed transaction does not allow.
 func (s *session) needsSetupAfterRollback(class *route.Class) bool {
-	if !class.Multi || !s.cycle.hasExecute {
+	if !class.Multi || !s.req.HasExecute {
 		return false
 	}
 	return class.Prepared > route.PreparedEnds && s.held.Conn.Statements.Own == nil || reuse.MayUseSequences(class) && s.reuse.HasForeignSequenceState()
@@ -95,7 +63,7 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 // runs more statements. It sets up the connection for those statements, and leaves the transaction
 // failed.
 func (s *session) setUpConnInFailedTxn() error {
-	if s.txn.ServerStatus() != wire.Failed || !s.held.OnLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
+	if s.txn.ServerStatus() != wire.Failed || !s.held.OnLeader || !s.needsSetupAfterRollback(&s.req.Class) {
 		return nil
 	}
 	text, class, err := s.leadingCommitOrRollback()
@@ -109,7 +77,7 @@ func (s *session) setUpConnInFailedTxn() error {
 		return err
 	}
 	err = s.prepareStatementsReferencedInSQL()
-	if c := &s.cycle.class; err == nil && reuse.MayUseSequences(c) {
+	if c := &s.req.Class; err == nil && reuse.MayUseSequences(c) {
 		for _, sql := range s.reuse.TakeOverSequenceState(c) {
 			_, err = s.queryTxnStatus(func() { s.queueQuery(sql) })
 		}
@@ -127,28 +95,28 @@ func (s *session) setUpConnInFailedTxn() error {
 // failed transaction usable again. The resulting parameter changes are reported to the client.
 func (s *session) recoverFailedTxn(text string) error {
 	status, err := s.queryTxnStatus(func() {
-		s.cycle.forwardParams = true
-		s.cycle.ExtendedQuery(text)
+		s.req.ForwardParams = true
+		s.req.ExtendedQuery(text)
 	})
 	if err == nil {
 		s.txn.ServerReported(status)
 	}
-	s.cycle.paramReported = s.cycle.paramReported || s.settings.HasDeferredParams()
+	s.req.ParamReported = s.req.ParamReported || s.settings.HasDeferredParams()
 	return err
 }
 
 // moveFailedTxnToLeader replaces a failed transaction on a follower with a failed transaction on
 // the leader, because the batch may need the leader after it rolls back. If the transaction must stay,
 // it makes sure that the follower has what the rest of the batch may read.
-func (s *session) moveFailedTxnToLeader(b *batch) error {
+func (s *session) moveFailedTxnToLeader(b *request.Batch) error {
 	switch mustStay := s.hasStateBeyondTxn(); {
-	case mustStay && (!b.class.Multi || !s.batchMayReadRows(b)) && b.complete:
+	case mustStay && (!b.Class.Multi || !s.req.MayReadRows(b)) && b.Complete:
 		return nil
-	case mustStay, s.startsWithLongMessage(b, wire.Query) && s.txn.Record().MayHaveSavepoints(),
-		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
+	case mustStay, s.req.StartsWithLongMessage(b, wire.Query) && s.txn.Record().MayHaveSavepoints(),
+		b.Class.Multi && b.Class.MayEndTransaction() && !s.req.KnowsFirstStatement() && s.req.MayReadRows(b):
 		return s.awaitCurrentTxnFollower(s.describeTxnRead())
-	case !b.class.Multi:
-		return s.leaveFollowerToEndTxn(b, &b.class)
+	case !b.Class.Multi:
+		return s.leaveFollowerToEndTxn(b, &b.Class)
 	}
 	text, class, err := s.leadingCommitOrRollback()
 	switch {
@@ -164,8 +132,8 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	movable, err := s.canMoveTxn(b)
 	if err == nil && movable {
 		err = s.moveTxnToLeader(b)
-	} else if err == nil && s.batchMayReadRows(b) {
-		err = s.ensureTxnIsFresh(anyRead())
+	} else if err == nil && s.req.MayReadRows(b) {
+		err = s.ensureTxnIsFresh(request.AnyRead())
 	}
 	if err != nil {
 		return err
@@ -175,7 +143,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 
 // leaveFollowerToEndTxn handles a failed transaction whose batch begins by ending it with the given statement. AND CHAIN
 // inherits its modes only if it has failed in a savepoint, or has inherited them itself. Replaying the record repeats both.
-func (s *session) leaveFollowerToEndTxn(b *batch, end *route.Class) error {
+func (s *session) leaveFollowerToEndTxn(b *request.Batch, end *route.Class) error {
 	switch {
 	case !end.Chain || !s.txn.Record().MayHaveSavepoints():
 		s.rollBackFailedFollowerTxn()
@@ -185,7 +153,7 @@ func (s *session) leaveFollowerToEndTxn(b *batch, end *route.Class) error {
 			return err
 		}
 		return s.failTxnAgain()
-	case s.batchMayReadRows(b): // the next transaction may be read-only, and the follower makes sure of that
+	case s.req.MayReadRows(b): // the next transaction may be read-only, and the follower makes sure of that
 		return s.awaitCurrentTxnFollower(s.describeTxnRead())
 	}
 	return nil
@@ -227,9 +195,9 @@ func (s *session) forceTxnFailure() {
 	err := s.runInternalQueries(func() error {
 		s.ensureServerWriteBuffer()
 		// Describing a missing statement fails without side effects.
-		s.cycle.DescribeStatement(prepared.MissingName, step{})
+		s.req.DescribeStatement(prepared.MissingName, exchange.Step{})
 		err := s.sendSyncAndWait()
-		status = s.cycle.InternalStatus
+		status = s.req.InternalStatus
 		return err
 	})
 	if err != nil || status != wire.Failed {
@@ -244,19 +212,19 @@ func (s *session) forceTxnFailure() {
 func (s *session) reportAbortedTxn() {
 	if s.txn.HasUnreportedError() && s.held.Conn != nil {
 		s.front.Out.AppendMessage(s.held.Conn, s.txn.ReportAbort().Append)
-		s.cycle.ReadyStatus = wire.Failed
+		s.req.ReadyStatus = wire.Failed
 	}
 }
 
 // checkForAbortedTxn returns that error if reportAbortedTxn has not sent it, as after a batch that ended with a Flush. A
 // COMMIT fails even if it has.
-func (s *session) checkForAbortedTxn(b *batch) error {
+func (s *session) checkForAbortedTxn(b *request.Batch) error {
 	switch {
 	case s.held.Conn == nil:
-	case s.txn.MayHaveMissedAbort() && b.class.Kind == route.Commit:
+	case s.txn.MayHaveMissedAbort() && b.Class.Kind == route.Commit:
 		return s.failCommit(b, errCommitAfterAbort)
 	case s.txn.HasUnreportedError():
-		if err := s.txn.TakeError(); b.class.Kind != route.Rollback {
+		if err := s.txn.TakeError(); b.Class.Kind != route.Rollback {
 			return err
 		}
 	}
@@ -265,20 +233,20 @@ func (s *session) checkForAbortedTxn(b *batch) error {
 
 // failCommit responds to a COMMIT with an error. Drivers assume that a failed COMMIT ends the transaction, so the batch is
 // finished as if it had been a ROLLBACK.
-func (s *session) failCommit(b *batch, e *wire.Error) error {
+func (s *session) failCommit(b *request.Batch, e *wire.Error) error {
 	if err := s.recoverFailedTxn("ROLLBACK"); err != nil || s.txn.ServerStatus() != wire.Idle {
 		s.discardConnAfterFailedBegin()
 		s.txn.End()
 		return e
 	}
 	// The client's messages are never sent, so the proxy's further queries must not queue behind them.
-	var rollback cycle
-	rollback.class = route.Class{Kind: route.Rollback, Reason: route.ReasonTransaction}
-	rollback.ReadyStatus, rollback.paramReported = wire.Idle, s.cycle.paramReported
-	rollback.readyForwarded = true // the error comes before ReadyForQuery
-	saved := s.cycle.replace(rollback)
+	var rollback request.Cycle
+	rollback.Class = route.Class{Kind: route.Rollback, Reason: route.ReasonTransaction}
+	rollback.ReadyStatus, rollback.ParamReported = wire.Idle, s.req.ParamReported
+	rollback.ReadyForwarded = true // the error comes before ReadyForQuery
+	saved := s.req.Replace(rollback)
 	err := s.finishBatch(b, nil)
-	if s.cycle.replace(saved); err != nil {
+	if s.req.Replace(saved); err != nil {
 		return err
 	}
 	return e

@@ -1,15 +1,14 @@
 package session
 
 import (
-	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -19,12 +18,12 @@ import (
 
 // ensureTxnIsFresh waits for the transaction's follower, or moves the transaction to the leader, if the
 // batch would otherwise read older data than the session requires.
-func (s *session) ensureTxnIsFresh(b *batch) (err error) {
+func (s *session) ensureTxnIsFresh(b *request.Batch) (err error) {
 	if s.txn.ServerStatus() != wire.InTx && !s.readOnly {
 		return nil
 	}
-	if !s.batchMayTakeSnapshot(b) {
-		if s.txn.ServerStatus() != wire.InTx || s.txn.Record().TookSnapshot() || !s.mayTakeUnusedSnapshot(b) {
+	if !s.req.MayTakeSnapshot(b) {
+		if s.txn.ServerStatus() != wire.InTx || s.txn.Record().TookSnapshot() || !s.req.MayTakeUnusedSnapshot(b) {
 			return nil
 		}
 		if perStatement, err := s.hasPerStatementSnapshots(); perStatement || err != nil { // otherwise later reads use its snapshot
@@ -33,67 +32,39 @@ func (s *session) ensureTxnIsFresh(b *batch) (err error) {
 	}
 	switch {
 	case s.readOnly: // the session accepts stale reads, unless it has asked for an error
-		if s.policy.Current.Spent == placement.FallbackError && (s.txn.ServerStatus() != wire.Failed || b.class.Ends || s.mayRunCommandInPortal()) {
+		if s.policy.Current.Spent == placement.FallbackError && (s.txn.ServerStatus() != wire.Failed || b.Class.Ends || s.req.MayRunCommandInPortal()) {
 			err = s.ensureTxnSeesLatestCommits(b)
 		}
 	case s.txn.Record().NeedsFresherData(s.policy.Current):
 		err = s.awaitFollowerOrMoveTxnToLeader(b)
-	case readplan.ChecksEachSnapshot(s.policy.Current) || s.batchMayReadAfterTxnEnds(b):
+	case readplan.ChecksEachSnapshot(s.policy.Current) || s.req.MayReadAfterTxnEnds(b):
 		err = s.ensureTxnSeesLatestCommits(b)
 	}
 	if err == nil && s.txn.IsOpen() {
-		s.txn.Record().RecordSnapshot((s.cycle.hasBind || s.cycle.hasExecute) && txn.MayReadTables(&b.class))
+		s.txn.Record().RecordSnapshot((s.req.HasBind || s.req.HasExecute) && txn.MayReadTables(&b.Class))
 	}
 	return err
-}
-
-// batchMayTakeSnapshot reports whether the batch may take a snapshot that a read will use.
-func (s *session) batchMayTakeSnapshot(b *batch) bool {
-	switch {
-	case s.runsEarlierReader(b), s.mayRunCommandInPortal():
-		return true
-	case b.class.Multi && s.cycle.hasBind:
-		return s.batchMayReadRows(b) || slices.ContainsFunc(s.cycle.Steps, func(st step) bool {
-			if st.Type != wire.Parse || st.Stmt == nil {
-				return false
-			}
-			class := s.classifyStatement(st.Stmt)
-			return txn.MayTakeSnapshot(&class)
-		})
-	}
-	return b.numStatements > 0 && txn.MayTakeSnapshot(&b.class)
-}
-
-// mayTakeUnusedSnapshot reports whether the batch, or a query that the proxy runs for it, may take a snapshot
-// without reading the client's tables.
-func (s *session) mayTakeUnusedSnapshot(b *batch) bool {
-	return s.batchExecutes(b, func(c *route.Class) bool { return c.Releases }) || s.catalogWithMissingLibraries() != nil || s.mayRestoreWithQuery()
-}
-
-// runsEarlierReader reports whether the batch may run what batchMayLeaveReader found in an earlier one.
-func (s *session) runsEarlierReader(b *batch) bool {
-	return s.txn.Record().PortalsMayRead() && s.cycle.hasExecute && (b.class.Reason == route.ReasonCursor || b.class.Multi || s.usesPortalAcrossBatches())
 }
 
 // ensureTxnSeesLatestCommits checks, for each new snapshot of a transaction on a follower, that the
 // follower has every commit that the consistency level requires. If not, the transaction moves to
 // the leader, or waits if it cannot move.
-func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
+func (s *session) ensureTxnSeesLatestCommits(b *request.Batch) error {
 	read := s.describeTxnRead()
 	// Usually the next snapshot is the transaction's first, and then any table may be read with it.
-	if took := s.txn.Record().TookSnapshot(); s.txn.ServerStatus() == wire.InTx && (took || s.onlyPrepares()) && !s.batchMayReadAfterTxnEnds(b) {
+	if took := s.txn.Record().TookSnapshot(); s.txn.ServerStatus() == wire.InTx && (took || s.req.OnlyPrepares()) && !s.req.MayReadAfterTxnEnds(b) {
 		switch perStatement, err := s.hasPerStatementSnapshots(); {
 		case err != nil || took && !perStatement:
 			return err
-		case perStatement && !s.runsEarlierReader(b) && !s.mayRunCommandInPortal():
-			read.Tables, read.OneStatement = s.tablesRead(b), true
+		case perStatement && !s.req.RunsEarlierReader(b) && !s.req.MayRunCommandInPortal():
+			read.Tables, read.OneStatement = s.req.TablesRead(b), true
 		}
 	}
 	if current, err := s.isTxnFollowerCurrent(read, 0); current || err != nil {
 		return err
 	}
 	// A move would cost the transaction that portal or its start time, so it is made only if waiting does not help.
-	unused, patience := s.unusedUnnamedPortal(), s.waitToKeepStartTime(b)
+	unused, patience := s.req.UnusedUnnamedPortal(), s.waitToKeepStartTime(b)
 	if unused != nil {
 		patience = max(patience, maxWaitToMove)
 	}
@@ -126,24 +97,21 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	return s.moveTxnToLeaderForRead(b)
 }
 
-// onlyPrepares reports whether the batch neither binds nor executes a statement.
-func (s *session) onlyPrepares() bool { return !s.cycle.hasBind && !s.cycle.hasExecute }
-
 // moveWouldBlockClient reports whether a move would make a batch that reads no rows, such as a Parse, wait for
 // other clients. Those may belong to the same blocked thread (txn_brief.go). If not, it may reserve a connection.
-func (s *session) moveWouldBlockClient(b *batch) bool {
-	return (s.onlyPrepares() || !s.batchMayTakeSnapshot(b)) && !s.reserveLeaderConn()
+func (s *session) moveWouldBlockClient(b *request.Batch) bool {
+	return (s.req.OnlyPrepares() || !s.req.MayTakeSnapshot(b)) && !s.reserveLeaderConn()
 }
 
 // moveTxnToLeaderForRead moves a transaction whose follower is too far behind.
-func (s *session) moveTxnToLeaderForRead(b *batch) error {
+func (s *session) moveTxnToLeaderForRead(b *request.Batch) error {
 	s.briefUse = false // the transaction will hold the connection
 	return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
 }
 
 // awaitFollowerOutsideTxn rolls a movable transaction back, waits for its follower, and recreates it on the same
 // connection. An open transaction may be what blocks the replay. If the result is false, the transaction must move.
-func (s *session) awaitFollowerOutsideTxn(b *batch, read readplan.Read) (recreated bool, err error) {
+func (s *session) awaitFollowerOutsideTxn(b *request.Batch, read readplan.Read) (recreated bool, err error) {
 	if !s.rollBackOnServer() {
 		return false, nil
 	}
@@ -191,7 +159,7 @@ func (s *session) awaitCurrentTxnFollower(read readplan.Read) error {
 // awaitFollowerOrMoveTxnToLeader makes a transaction on a follower see the data that the session's current token
 // and consistency level require. The transaction stays if the follower catches up in time, and
 // otherwise moves to the leader. If neither is possible, the result is errSnapshotOnFollower.
-func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
+func (s *session) awaitFollowerOrMoveTxnToLeader(b *request.Batch) error {
 	record, conn := s.txn.Record(), s.held.Conn
 	// The follower may have restarted between the session's last read there and the opening of this
 	// connection. In that case, first advance the token to cover that read.
@@ -219,7 +187,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 		s.token.TracksReads = s.token.TracksReads || readplan.IsMonotonic(s.policy.Current, r.onLeader, r.why)
 		return nil
 	}
-	if p := s.unusedUnnamedPortal(); p != nil { // the alternative is an error
+	if p := s.req.UnusedUnnamedPortal(); p != nil { // the alternative is an error
 		if err := s.closePortals(p); err != nil {
 			return err
 		}

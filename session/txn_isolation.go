@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/bounded"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -101,7 +102,7 @@ func (s *session) queryDefaultIsolation() (level string) {
 	}
 	s.setServerConn(conn, group, s.recordLeaderEpoch(leader))
 	err = s.runInternalQueries(func() error {
-		if err := s.syncSettings(&batch{}); err != nil {
+		if err := s.syncSettings(&request.Batch{}); err != nil {
 			return err
 		}
 		level, err = s.queryValue("SHOW " + defaultIsolationSetting)
@@ -140,22 +141,22 @@ func (s *session) pinTxnIsolation() bool {
 }
 
 // serveReadOnlyBegin runs a BEGIN READ ONLY that is not deferred.
-func (s *session) serveReadOnlyBegin(b *batch) error {
-	if !s.cycle.hasBind {
+func (s *session) serveReadOnlyBegin(b *request.Batch) error {
+	if !s.req.HasBind {
 		return s.serveRead(b)
 	}
-	control, valid := route.ParseControl([]byte(s.batchText()))
+	control, valid := route.ParseControl([]byte(s.req.FirstText()))
 	s.txn.ExpectOnFollower(control.Isolation, s.policy.Current)
 	defer func() {
 		if !s.txn.IsOpen() {
 			s.txn.End()
 		}
 	}()
-	if valid && s.cycle.unexecutedPortals == 0 && !s.pinTxnIsolation() {
+	if valid && s.req.UnexecutedPortals == 0 && !s.pinTxnIsolation() {
 		return s.serveWrite(b)
 	}
-	begin := followerBatch{Batch: txn.Batch{Entry: s.batchEntry(&b.class)}}
-	s.linkMessagesToPortals(b)
+	begin := request.FollowerBatch{Batch: txn.Batch{Entry: s.req.TxnEntry(&b.Class)}}
+	s.req.LinkMessagesToPortals(b)
 	if err := s.serveRead(b); err != nil {
 		return err
 	}
@@ -171,3 +172,6 @@ func (s *session) serveReadOnlyBegin(b *batch) error {
 		return err
 	})
 }
+
+// entryOverhead is roughly what an entry of the cache needs besides its text.
+const entryOverhead = 256

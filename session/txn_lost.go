@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -13,9 +14,9 @@ import (
 // reportLostTxn sends the error for a connection that was lost while its transaction was idle.
 // Unless the batch is a COMMIT, the transaction stays failed until the client ends it, so that its
 // remaining statements do not run outside a transaction.
-func (s *session) reportLostTxn(b *batch) error {
+func (s *session) reportLostTxn(b *request.Batch) error {
 	e := s.txn.TakeError()
-	if b.class.Kind == route.Commit {
+	if b.Class.Kind == route.Commit {
 		s.txn.End()
 	}
 	return s.sendErrorAndReadyForQuery(e)
@@ -25,10 +26,10 @@ func (s *session) reportLostTxn(b *batch) error {
 // transaction on another connection, so that PostgreSQL itself produces the responses. It retries
 // for up to LeaderWait, because a server that went down has closed the other pooled connections
 // too.
-func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
+func (s *session) runBatchAfterTxnConnLoss(b *request.Batch) error {
 	_ = s.txn.TakeError() // the client is rolling back anyway
-	if b.class.Kind == route.Rollback || b.class.Kind == route.Commit {
-		if _, ok := s.parseTxnControl(b); ok {
+	if b.Class.Kind == route.Rollback || b.Class.Kind == route.Commit {
+		if _, ok := s.req.ParseTxnControl(b); ok {
 			return s.endLostTxn(b)
 		}
 	}
@@ -46,8 +47,8 @@ func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
 }
 
 // endLostTxn responds to a plain ROLLBACK or COMMIT of a lost transaction. Neither may wait for a connection.
-func (s *session) endLostTxn(b *batch) error {
-	s.invalidateCatalogAfterDDL()
+func (s *session) endLostTxn(b *request.Batch) error {
+	s.req.InvalidateCatalogAfterDDL()
 	s.txn.End()
 	s.settings.DeferMessages(s.revertReportedParams())
 	return s.respondToTxnControl(b, "ROLLBACK")
@@ -55,7 +56,7 @@ func (s *session) endLostTxn(b *batch) error {
 
 // recreateFailedTxn begins a transaction on the leader and makes it fail. If the new connection is
 // lost too, the transaction stays lost.
-func (s *session) recreateFailedTxn(b *batch) error {
+func (s *session) recreateFailedTxn(b *request.Batch) error {
 	if s.readOnly {
 		return s.recreateFailedTxnOnFollower(b)
 	}
@@ -66,7 +67,7 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	if err != nil {
 		return err
 	}
-	if b.class.Chain || b.class.Multi { // the batch may run more statements after it ends the transaction
+	if b.Class.Chain || b.Class.Multi { // the batch may run more statements after it ends the transaction
 		if err := s.checkForLostWrites(); err != nil {
 			group.Release(conn)
 			return err
@@ -74,7 +75,7 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	}
 	s.setServerConn(conn, group, true)
 	s.settings.DeferMessages(s.revertReportedParams())
-	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyConnectionHeld, reason: b.class.Reason}
+	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyConnectionHeld, reason: b.Class.Reason}
 	return s.beginAndFailTxn(s.syncSettings(b))
 }
 

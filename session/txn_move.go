@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -28,43 +29,43 @@ import (
 
 // moveTxnIfNeeded moves a transaction from its follower to the leader if the batch cannot run on
 // the follower. It returns the entry to record if the batch succeeds on the follower.
-func (s *session) moveTxnIfNeeded(b *batch) (entry txn.Entry, err error) {
+func (s *session) moveTxnIfNeeded(b *request.Batch) (entry txn.Entry, err error) {
 	if entry, err = s.moveTxnForStatement(b); err == nil && !s.held.OnLeader {
 		err = s.ensureTxnIsFresh(b)
 	}
-	if err == nil && !s.held.OnLeader && s.txn.IsOpen() && !s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.callsTxnStartTime(&b.class) {
+	if err == nil && !s.held.OnLeader && s.txn.IsOpen() && !s.txn.Record().UsedStartTime() && s.isTxnFullyRecorded() && s.req.CallsStartTime(&b.Class) {
 		s.txn.Record().RecordStartTimeUse()
 	}
 	return entry, err
 }
 
 // moveTxnForStatement is the part of moveTxnIfNeeded that does not depend on the follower's lag.
-func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
+func (s *session) moveTxnForStatement(b *request.Batch) (none txn.Entry, err error) {
 	if !s.txn.IsOpen() {
 		return none, nil
 	}
-	class, record, entry, failed := &b.class, s.txn.Record(), s.batchEntry(&b.class), s.txn.Status() == wire.Failed
-	stays := txn.CanStayOnFollower(class) && !s.settings.WouldExceedLimit(class) && !s.mayHideSettings(b)
+	class, record, entry, failed := &b.Class, s.txn.Record(), s.req.TxnEntry(&b.Class), s.txn.Status() == wire.Failed
+	stays := txn.CanStayOnFollower(class) && !s.settings.WouldExceedLimit(class) && !s.req.MayHideSettings(b)
 	switch {
 	case s.readOnly, // the session never uses the leader
-		!failed && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
+		!failed && b.Complete && !s.req.HasBind: // the batch only prepares statements or uses existing portals
 		return entry, nil
 	case class.Chain && !failed && s.settings.InTxn == clientsettings.Changed && s.mayMoveToEndTxn(b):
 		// Once it has committed settings on the follower, the next transaction could not move.
-	case stays && (class.Sets == "" || b.size <= clientsettings.MaxBytes): // a longer value may not be storable
+	case stays && (class.Sets == "" || b.Size <= clientsettings.MaxBytes): // a longer value may not be storable
 		return entry, nil
-	case failed || !b.complete && class.Pin == route.PinNone && !class.Locks && !class.Unreplicated && !class.Dynamic:
+	case failed || !b.Complete && class.Pin == route.PinNone && !class.Locks && !class.Unreplicated && !class.Dynamic:
 		return none, nil
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // a syntax error, which any server will report
 		return none, nil
 	}
-	if entry, stays := s.entryToKeepStartTime(b); stays {
+	if entry, stays := s.req.EntryToKeepStartTime(b); stays {
 		return entry, nil
 	}
-	hadOpenPortal := len(s.portalsClosedFirst()) > 0 // beside that portal, the statement would not wait for the leader's pool
+	hadOpenPortal := len(s.req.PortalsClosedFirst()) > 0 // beside that portal, the statement would not wait for the leader's pool
 	movable, err := s.canMoveTxn(b)
 	if movable && (hadOpenPortal || record.HasParameters() || txn.CanStayOnFollower(class) && !stays && !s.settings.WouldExceedLimit(class)) {
-		writesAfterEnd := class.Ends && s.batchExecutes(b, txn.FailsOnFollower)
+		writesAfterEnd := class.Ends && s.req.Executes(b, txn.FailsOnFollower)
 		if movable = writesAfterEnd || s.reserveLeaderConnWithin(maxWaitToMove); !movable && s.waiter.Cancelled {
 			return none, errCancelled
 		} else if !movable {
@@ -79,22 +80,13 @@ func (s *session) moveTxnForStatement(b *batch) (none txn.Entry, err error) {
 	case (txn.CanStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.settings.WouldExceedLimit(class):
 		return entry, nil
 	}
-	if err := s.refuseOnFollower(class, s.batchText()); err != nil {
+	if err := s.refuseOnFollower(class, s.req.FirstText()); err != nil {
 		return none, err
 	}
-	if s.batchExecutes(b, txn.MayLeaveHiddenState) {
+	if s.req.Executes(b, txn.MayLeaveHiddenState) {
 		record.RecordHiddenState()
 	}
 	return none, nil
-}
-
-// mayHideSettings reports whether the batch may change settings in a way that the transaction's record cannot show.
-func (s *session) mayHideSettings(b *batch) bool {
-	if b.class.Reason != route.ReasonSessionState {
-		return false
-	}
-	entry := txn.EntryFor(&b.class, []byte(s.batchText()))
-	return entry.IsHidden()
 }
 
 // refuseOnFollower returns the error, if any, for a statement in a transaction that cannot leave its follower.
@@ -112,8 +104,8 @@ func (s *session) isTxnFullyRecorded() bool {
 }
 
 // canMoveTxn reports whether the transaction can be recreated on the leader. It may query the follower.
-func (s *session) canMoveTxn(b *batch) (bool, error) {
-	if err := s.closePortals(s.portalsClosedFirst()...); err != nil || !s.isTxnFullyRecorded() {
+func (s *session) canMoveTxn(b *request.Batch) (bool, error) {
+	if err := s.closePortals(s.req.PortalsClosedFirst()...); err != nil || !s.isTxnFullyRecorded() {
 		return false, err
 	}
 	if can, err := s.canContinueElsewhere(); can || err != nil {
@@ -127,7 +119,7 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 // canContinueElsewhere reports whether neither the transaction nor a cursor or portal may go on reading with a snapshot that
 // the client has used. It may query the follower, but never takes the only snapshot of a transaction there.
 func (s *session) canContinueElsewhere() (bool, error) {
-	mobility, restorable := s.txn.Record().Mobility(s.replacesUnnamedPortal())
+	mobility, restorable := s.txn.Record().Mobility(s.req.ReplacesUnnamedPortal())
 	if mobility != txn.IfNothingIsOpen {
 		return mobility == txn.Free, nil
 	}
@@ -150,8 +142,8 @@ func buildOpenCursorsQuery(except []string) string {
 
 // mayMoveToEndTxn reports whether a batch that ends its transaction may take it to the leader first. That must
 // not commit a setting with another value, nor wait for a connection unless the rest of the batch needs one.
-func (s *session) mayMoveToEndTxn(b *batch) bool {
-	return !s.txn.Record().ComputesSettings() && (s.batchExecutes(b, txn.FailsOnFollower) || s.reserveLeaderConn())
+func (s *session) mayMoveToEndTxn(b *request.Batch) bool {
+	return !s.txn.Record().ComputesSettings() && (s.req.Executes(b, txn.FailsOnFollower) || s.reserveLeaderConn())
 }
 
 // errStateOnFollower rejects a statement that would create a lock or session state on a follower,
@@ -163,7 +155,7 @@ var errStateOnFollower = &wire.Error{
 
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
 // an error the transaction is failed.
-func (s *session) moveTxnToLeader(b *batch) error {
+func (s *session) moveTxnToLeader(b *request.Batch) error {
 	ranUserCode := s.held.Conn == nil || s.held.Conn.RanUserCode
 	s.rollBackAndReleaseConn()
 	err := s.beginTxnOnLeader(b)
@@ -189,7 +181,7 @@ func (s *session) rollBackOnServer() bool {
 	if s.held.Conn == nil {
 		return false
 	}
-	if state, err := s.queryTxnStatus(func() { s.cycle.Query("ROLLBACK", step{}) }); err != nil || state != wire.Idle {
+	if state, err := s.queryTxnStatus(func() { s.req.Query("ROLLBACK", exchange.Step{}) }); err != nil || state != wire.Idle {
 		s.discardConn()
 		return false
 	}
@@ -199,7 +191,7 @@ func (s *session) rollBackOnServer() bool {
 // beginTxnOnLeader acquires a leader connection and recreates the transaction there by replaying its
 // record. That writes nothing, so it is retried on another connection if
 // the connection is lost or the session's settings cannot be applied.
-func (s *session) beginTxnOnLeader(b *batch) error {
+func (s *session) beginTxnOnLeader(b *request.Batch) error {
 	s.txn.StartMove()
 	s.token.TracksReads = true
 	if err := s.waitIfWritesPaused(); err != nil {
@@ -216,7 +208,7 @@ func (s *session) beginTxnOnLeader(b *batch) error {
 		if err == nil {
 			return nil
 		}
-		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session's state caused the failure, so this attempt does not count
+		if isSettingsSyncError(err) && s.req.ResetsConn { // another session's state caused the failure, so this attempt does not count
 			attempt--
 		}
 		s.discardConnAfterFailedBegin()
@@ -233,7 +225,7 @@ func (s *session) clientErrorForFailedBegin(err error) error {
 		return syncErr.cause
 	}
 	if lost, ok := errors.AsType[*connLostError](err); ok {
-		clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
+		clientErr := newConnLossClientError(lost.cause, s.req.FatalErr)
 		if lost.endsSession {
 			clientErr.Severity = "FATAL"
 		}
@@ -251,5 +243,5 @@ func (s *session) discardConnAfterFailedBegin() {
 		s.discardConn()
 	}
 	s.txn.StartMove()
-	s.cycle.resetsConn = false
+	s.req.ResetsConn = false
 }

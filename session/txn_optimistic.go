@@ -1,10 +1,10 @@
 package session
 
 import (
-	"encoding/binary"
 	"errors"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -33,21 +33,21 @@ func (s *session) mayDeferBegin(class *route.Class) bool {
 
 // wouldDeferTxnStart reports whether a batch would begin an optimistic transaction: one that the
 // proxy does not begin on a server as long as it only reads. It ignores dry-run mode.
-func (s *session) wouldDeferTxnStart(b *batch) bool {
-	return s.mayDeferBegin(&b.class) && s.policy.Current.Optimistic && !s.policy.Current.Guarantees().Leader &&
-		(b.class.Kind == route.Begin || s.policy.Current.Remembers()) // READ ONLY needs a level with monotonic reads, or a later read could see older data on another follower
+func (s *session) wouldDeferTxnStart(b *request.Batch) bool {
+	return s.mayDeferBegin(&b.Class) && s.policy.Current.Optimistic && !s.policy.Current.Guarantees().Leader &&
+		(b.Class.Kind == route.Begin || s.policy.Current.Remembers()) // READ ONLY needs a level with monotonic reads, or a later read could see older data on another follower
 }
 
 // deferBegin responds to a BEGIN without a server, if the transaction can begin on a server later.
 // It returns true if it has responded.
-func (s *session) deferBegin(b *batch) (bool, error) {
+func (s *session) deferBegin(b *request.Batch) (bool, error) {
 	optimistic := !s.policy.Current.Advise && s.wouldDeferTxnStart(b)
-	readOnly := b.class.Kind == route.BeginReadOnly
-	mustDefer := b.leadingBegin || readOnly && s.mayDeferBegin(&b.class) && s.db.snapshots.existsOnFollower()
+	readOnly := b.Class.Kind == route.BeginReadOnly
+	mustDefer := b.LeadingBegin || readOnly && s.mayDeferBegin(&b.Class) && s.db.snapshots.existsOnFollower()
 	if !optimistic && !mustDefer {
 		return false, nil
 	}
-	control, ok := s.parseTxnControl(b)
+	control, ok := s.req.ParseTxnControl(b)
 	if optimistic = optimistic && !control.Snapshot; !ok || !optimistic && !mustDefer {
 		return false, nil
 	}
@@ -58,11 +58,11 @@ func (s *session) deferBegin(b *batch) (bool, error) {
 // serveBatchInDeferredTxn serves a batch of a transaction that has not begun on any server yet. If the
 // batch needs a real transaction, serveBatchInDeferredTxn begins one on a server and returns false, and
 // the caller runs the batch.
-func (s *session) serveBatchInDeferredTxn(b *batch) (served bool, err error) {
-	if tag := s.applyTxnControl(b); tag != "" {
+func (s *session) serveBatchInDeferredTxn(b *request.Batch) (served bool, err error) {
+	if tag := s.req.ApplyTxnControl(b); tag != "" {
 		return true, s.respondToTxnControl(b, tag)
 	}
-	if s.needsNoServer(b) {
+	if s.req.NeedsNoServer(b) {
 		return true, s.respondWithoutServer()
 	}
 	toLeader, conflicted := s.txn.MayWriteLater() || s.txn.Status() == wire.Failed, false
@@ -70,9 +70,9 @@ func (s *session) serveBatchInDeferredTxn(b *batch) (served bool, err error) {
 		if err := s.readOutsideTxn(b); err != errNeedsTransaction {
 			return true, err
 		}
-		s.cycle.class, toLeader, conflicted = b.class, true, s.readConflicted
+		s.req.Class, toLeader, conflicted = b.Class, true, s.readConflicted
 	}
-	if s.executesNothing(b) {
+	if s.req.ExecutesNothing(b) {
 		return true, s.serveWithoutWaitingForPool(b, toLeader)
 	}
 	s.briefUse = false // the transaction will hold the connection
@@ -82,43 +82,22 @@ func (s *session) serveBatchInDeferredTxn(b *batch) (served bool, err error) {
 	return false, s.beginTxnOnServer(b, toLeader)
 }
 
-// applyTxnControl applies the batch to the transaction if it is a COMMIT, ROLLBACK or savepoint command that the proxy can
-// respond to, and returns its command tag. Otherwise it returns "".
-func (s *session) applyTxnControl(b *batch) (tag string) {
-	class := &b.class
-	if class.Savepoint != route.SavepointNone && s.isSingleParameterlessCommand(b) {
-		return s.txn.ExecuteSavepoint(class)
-	}
-	if class.Kind != route.Commit && class.Kind != route.Rollback {
-		return ""
-	}
-	control, ok := s.parseTxnControl(b)
-	if !ok {
-		return ""
-	}
-	if s.txn.Status() == wire.Failed {
-		control.Tag = "ROLLBACK"
-	}
-	s.txn.End()
-	return control.Tag
-}
-
 // mayReadOutsideTxn reports whether the batch is a read that would give the same result if it ran
 // outside the client's transaction.
-func (s *session) mayReadOutsideTxn(b *batch) bool {
-	class := &b.class
+func (s *session) mayReadOutsideTxn(b *request.Batch) bool {
+	class := &b.Class
 	if strings.Contains(s.settings.SearchPath, "pg_temp") { // current_schema() may create the temporary schema
 		return false
 	}
-	return s.txn.MayReadOutside(class) && !s.policy.Current.Guarantees().Leader && b.complete && b.numStatements > 0 && sqltext.IsRead(class.Kind) &&
-		s.mayRunOnFollower(b) && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && !s.shouldKeepLocks(b) && s.isReadCommitted()
+	return s.txn.MayReadOutside(class) && !s.policy.Current.Guarantees().Leader && b.Complete && b.NumStatements > 0 && sqltext.IsRead(class.Kind) &&
+		s.mayRunOnFollower(b) && !s.req.UsesPortalAcrossBatches() && !s.req.UsesStartTime(class) && !s.shouldKeepLocks(b) && s.isReadCommitted()
 }
 
 // readOutsideTxn runs a read outside any transaction block, for a client whose transaction has not
 // begun on a server yet.
-func (s *session) readOutsideTxn(b *batch) error {
-	policy, entry, tables := s.policy.Current, s.batchEntry(&b.class), s.tablesRead(b)
-	s.linkMessagesToPortals(b)
+func (s *session) readOutsideTxn(b *request.Batch) error {
+	policy, entry, tables := s.policy.Current, s.req.TxnEntry(&b.Class), s.req.TablesRead(b)
+	s.req.LinkMessagesToPortals(b)
 	s.policy.Current = s.txn.PolicyForRead(policy)
 	known := s.latestKnownCommit()
 	err := s.serveRead(b)
@@ -127,8 +106,8 @@ func (s *session) readOutsideTxn(b *batch) error {
 		s.releaseConn()
 	}
 	if err == nil && s.txn.Status() == wire.InTx {
-		s.txn.Record().AddBatch(entry, s.cycle.portalEvents())
-		s.txn.Record().RecordRead(&tables, max(1, known.LSN, s.plan.LevelPosition().LSN, s.cycle.LSN))
+		s.txn.Record().AddBatch(entry, s.req.PortalChanges())
+		s.txn.Record().RecordRead(&tables, max(1, known.LSN, s.plan.LevelPosition().LSN, s.req.LSN))
 	}
 	return err
 }
@@ -136,7 +115,7 @@ func (s *session) readOutsideTxn(b *batch) error {
 // beginTxnOnServer begins the client's transaction on a server, after the proxy has deferred it.
 // The transaction gets the status that the client last saw. If this fails, the transaction stays
 // deferred, so that the client can roll back without a server.
-func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
+func (s *session) beginTxnOnServer(b *request.Batch, toLeader bool) (err error) {
 	failed := s.txn.Status() == wire.Failed
 	if toLeader || !s.pinTxnIsolation() {
 		err = s.beginTxnOnLeader(b)
@@ -155,7 +134,7 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 // beginTxnOnFollower begins a deferred READ ONLY transaction on a server, by replaying its
 // record. It chooses the node as it would for a read of the whole database, so the node may be
 // the leader.
-func (s *session) beginTxnOnFollower(b *batch) error {
+func (s *session) beginTxnOnFollower(b *request.Batch) error {
 	s.txn.StartMove()
 	s.txn.Record().ChooseFollower(s.policy.Current)
 	s.readConflicted = false
@@ -190,29 +169,4 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 			return errCancelled
 		}
 	}
-}
-
-// usesPortalAcrossBatches reports whether the current batch may use a portal from an earlier batch,
-// or leave one for a later batch. Such a portal needs a transaction on the server.
-func (s *session) usesPortalAcrossBatches() bool {
-	bound, unfinished := false, false
-	for i := range s.cycle.Steps {
-		st := &s.cycle.Steps[i]
-		portal, rest, ok := wire.CString(s.stepBody(st))
-		switch {
-		case st.Type == wire.Bind:
-			if !ok || len(portal) > 0 {
-				return true
-			}
-			bound, unfinished = true, true
-		case st.Type == wire.Execute:
-			if !ok || !bound || len(portal) > 0 || len(rest) != 4 || binary.BigEndian.Uint32(rest) != 0 {
-				return true
-			}
-			unfinished = false
-		case st.Type == wire.Describe && st.TargetType == 'P' && !bound:
-			return true
-		}
-	}
-	return unfinished
 }

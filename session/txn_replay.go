@@ -5,15 +5,16 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // replayTxn begins a transaction that is moving on the session's server connection.
-func (s *session) replayTxn(b *batch) error {
+func (s *session) replayTxn(b *request.Batch) error {
 	record := s.txn.Record()
-	next := txn.Next{ReplacesUnnamedPortal: s.replacesUnnamedPortal(), TakesSnapshot: s.batchTakesSnapshot(&b.class)}
+	next := txn.Next{ReplacesUnnamedPortal: s.req.ReplacesUnnamedPortal(), TakesSnapshot: s.req.TakesSnapshot(&b.Class)}
 	for step := range record.Replay(next) {
 		switch err := s.runReplayStep(&step); {
 		case err != nil:
@@ -41,7 +42,7 @@ func (s *session) runReplayStep(step *txn.Step) error {
 }
 
 func (s *session) queueReplayStep(step *txn.Step) {
-	s.cycle.repeatsStatement = true
+	s.req.RepeatsStatement = true
 	for _, sql := range s.reuse.ClearSequenceStateBeforeTxn() {
 		s.queueQuery(sql)
 	}
@@ -56,17 +57,17 @@ func (s *session) queueReplayStep(step *txn.Step) {
 		case txn.EmptyPortal:
 			body = withoutRows(body, s.settings.Syntax.StandardStrings)
 		}
-		s.cycle.QueryInPortal(name, body, bind)
+		s.req.QueryInPortal(name, body, bind)
 	}
 	if s.txn.IsOnServer() {
 		return
 	}
 	// The step is the BEGIN.
 	if sql := s.txn.Record().PinIsolationSQL(); sql != "" {
-		s.cycle.ExtendedQuery(sql)
+		s.req.ExtendedQuery(sql)
 	}
 	for _, sql := range s.restartTxnTimeoutSQL() {
-		s.cycle.ExtendedQuery(sql)
+		s.req.ExtendedQuery(sql)
 	}
 }
 
@@ -75,10 +76,4 @@ func (s *session) queueReplayStep(step *txn.Step) {
 func withoutRows(body []byte, standardStrings bool) []byte {
 	text, types, _ := wire.CString(body)
 	return slices.Concat([]byte("SELECT * FROM ("), route.First(text, standardStrings), []byte("\n) AS finished WHERE false\x00"), types)
-}
-
-// batchTakesSnapshot reports whether the current batch is a single write that takes a snapshot
-// before it executes.
-func (s *session) batchTakesSnapshot(class *route.Class) bool {
-	return s.cycle.hasBind && class.Kind == route.Write && !class.Multi && class.Reason != route.ReasonUnreadable && txn.ParseMayTakeSnapshot(class)
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -38,17 +39,17 @@ var errTableRewritten = &wire.Error{
 }
 
 // checkForRewrites returns errTableRewritten if the batch must not run because of a rewrite.
-func (s *session) checkForRewrites(b *batch) error {
-	if !s.txn.HasUnlockedTables() || !s.cycle.hasExecute && b.complete || !s.db.Freshness().DetectsRewrites() {
+func (s *session) checkForRewrites(b *request.Batch) error {
+	if !s.txn.HasUnlockedTables() || !s.req.HasExecute && b.Complete || !s.db.Freshness().DetectsRewrites() {
 		return nil
 	}
-	class, first, mayWrite := &b.class, s.firstStatementKind(b), !s.txn.Record().Modes().ReadOnly
+	class, first, mayWrite := &b.Class, s.req.FirstStatementKind(b), !s.txn.Record().Modes().ReadOnly
 	switch {
 	case s.txn.Status() == wire.Failed && (!class.Multi || first == route.Commit), class.Savepoint != route.SavepointNone, first == route.Rollback:
 		return nil
 	case first == route.Commit && (s.txn.IsDeferred() || !mayWrite): // it has only read, and all of that before any rewrite that is not yet known
 		return nil
-	case mayWrite && (txn.MayCommit(class) || !b.complete):
+	case mayWrite && (txn.MayCommit(class) || !b.Complete):
 		s.awaitStreamForCheck(commitCheckTimeout, true)
 	case s.txn.IsDeferred() && sqltext.IsRead(class.Kind):
 		s.awaitStreamForCheck(readCheckTimeout, false)
@@ -91,11 +92,11 @@ func (s *session) latestKnownCommit() lsn.Position {
 }
 
 // shouldKeepLocks reports whether a read of a deferred transaction should begin it on a server; see keepLocksFor.
-func (s *session) shouldKeepLocks(b *batch) bool {
+func (s *session) shouldKeepLocks(b *request.Batch) bool {
 	last := topology.Instant(s.db.possibleConflictAt.Load())
 	if last == 0 || topology.Now().Since(last) > keepLocksFor {
 		return false
 	}
-	tables := s.tablesRead(b)
+	tables := s.req.TablesRead(b)
 	return !tables.Known || slices.ContainsFunc(tables.Keys[:tables.Count], s.db.Freshness().MayReadAnyTable)
 }

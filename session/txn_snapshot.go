@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -110,11 +111,11 @@ var (
 )
 
 // followerOfImportedSnapshot returns the follower that has exported the snapshot that the batch imports, or noNode.
-func (s *session) followerOfImportedSnapshot(b *batch) (int, error) {
-	if b.class.Reason != route.ReasonTransaction || !s.db.snapshots.existsOnFollower() || !s.cycle.hasBind || s.txn.Status() != wire.InTx {
+func (s *session) followerOfImportedSnapshot(b *request.Batch) (int, error) {
+	if b.Class.Reason != route.ReasonTransaction || !s.db.snapshots.existsOnFollower() || !s.req.HasBind || s.txn.Status() != wire.InTx {
 		return noNode, nil
 	}
-	follower, ambiguous := s.db.snapshots.find(route.ImportedSnapshot([]byte(s.batchText())))
+	follower, ambiguous := s.db.snapshots.find(route.ImportedSnapshot([]byte(s.req.FirstText())))
 	if ambiguous {
 		return noNode, errAmbiguousSnapshot
 	}
@@ -122,7 +123,7 @@ func (s *session) followerOfImportedSnapshot(b *batch) (int, error) {
 }
 
 // serveSnapshotImport runs a SET TRANSACTION SNAPSHOT on the given follower.
-func (s *session) serveSnapshotImport(b *batch, follower int) error {
+func (s *session) serveSnapshotImport(b *request.Batch, follower int) error {
 	record := s.txn.Record()
 	if s.held.Conn == nil || s.held.Conn.Node != follower {
 		if !record.Modes().ReadOnly || !record.IsComplete() || record.MayHaveSnapshot() || s.held.Conn != nil && (s.held.OnLeader || s.hasStateBeyondTxn()) {
@@ -147,7 +148,7 @@ func (s *session) serveSnapshotImport(b *batch, follower int) error {
 }
 
 // beginTxnAtSnapshot replays the transaction on a follower, however far that has replayed: the client has chosen its snapshot.
-func (s *session) beginTxnAtSnapshot(b *batch, follower int) error {
+func (s *session) beginTxnAtSnapshot(b *request.Batch, follower int) error {
 	s.txn.StartMove()
 	s.token.Resolve(wait.After(s.srv.options().LeaderWait)) // the session may be leaving another follower
 	s.readQueue, s.briefUse, s.token.TracksReads = readQueue{}, false, s.policy.Current.Remembers() && s.token.Memory.IsResolved()

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -30,12 +31,12 @@ func (s *session) rejectSequenceOrUnloggedRead(class *route.Class, text string) 
 	// A relation is missing from the catalog, so ask the follower. Parsing a statement locks every
 	// relation that it reads, including through views, so pg_locks shows whether one of them is a
 	// sequence. It also takes a snapshot.
-	if err := s.ensureTxnIsFresh(anyRead()); err != nil {
+	if err := s.ensureTxnIsFresh(request.AnyRead()); err != nil {
 		return err
 	}
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {
-		if err = s.queryIgnoringErrors(func() { s.cycle.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
+		if err = s.queryIgnoringErrors(func() { s.req.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
 			locked, err = s.queryValue(lockedSequencesQuery)
 		}
 		return err

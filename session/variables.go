@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
@@ -19,17 +20,6 @@ import (
 // SET, RESET and SHOW in any protocol, format and transaction state, and a rollback undoes a SET.
 // A server knows only the values that the session has set. For SHOW, the proxy therefore defines the
 // setting on the connection, and replaces the row (variables_rows.go).
-
-// defineShownVariablesSQL returns the commands that keep the server from rejecting the batch's SHOW
-// statements. RESET defines a custom setting. It returns nil in a failed transaction, where that would fail.
-func (s *session) defineShownVariablesSQL(b *batch) (queries []string) {
-	for _, name := range b.shownVariables {
-		if s.txn.ServerStatus() != wire.Failed && slices.Contains(variable.Showable, name) && !s.settings.HasVariable(name) {
-			queries = append(queries, "RESET "+variable.Prefix+name)
-		}
-	}
-	return queries
-}
 
 func (s *session) variableValue(name string) string {
 	switch name {
@@ -49,14 +39,14 @@ func (s *session) variableValue(name string) string {
 // updateTokenBeforeShow updates the session's token before a batch runs SHOW lsnproxy.token. The
 // token always covers the session's writes, or an error is returned. It covers the session's reads
 // if their WAL position can be found within the wait budget.
-func (s *session) updateTokenBeforeShow(b *batch) error {
+func (s *session) updateTokenBeforeShow(b *request.Batch) error {
 	limit := s.policy.Current.Budget()
 	if s.token.Memory.HasPendingWrite() {
 		limit = s.srv.options().LeaderWait
 	}
-	shows := slices.Contains(b.shownVariables, "token")
+	shows := slices.Contains(b.ShownVariables, "token")
 	if shows && s.token.FollowerRead.Node() != noNode {
-		if err := s.token.AwaitLeaderBeforeReport(&b.class); err != nil {
+		if err := s.token.AwaitLeaderBeforeReport(&b.Class); err != nil {
 			return err
 		}
 	}
@@ -75,17 +65,17 @@ func (s *session) updateTokenBeforeShow(b *batch) error {
 // chooseBatchPolicy sets s.policy.Current to the policy of the transaction or session, modified by the
 // batch's hints and SET commands. Hints on COMMIT, ROLLBACK and savepoint commands are ignored, so
 // that an invalid hint cannot block them.
-func (s *session) chooseBatchPolicy(b *batch) error {
+func (s *session) chooseBatchPolicy(b *request.Batch) error {
 	s.policy.Current = s.txn.Policy(s.policy.Session)
-	class := &b.class
-	if b.hints != nil && class.Kind != route.Commit && class.Kind != route.Rollback && class.Reason != route.ReasonSavepoint {
-		b.setsPolicy = class.Kind == route.Begin || class.Kind == route.BeginReadOnly
-		if err := s.policy.ApplyHints(b.hints, b.hasUnhinted, s.setToken); err != nil {
+	class := &b.Class
+	if b.Hints != nil && class.Kind != route.Commit && class.Kind != route.Rollback && class.Reason != route.ReasonSavepoint {
+		b.SetsPolicy = class.Kind == route.Begin || class.Kind == route.BeginReadOnly
+		if err := s.policy.ApplyHints(b.Hints, b.HasUnhinted, s.setToken); err != nil {
 			return err
 		}
 	}
-	if class.Owns != "" && s.cycle.hasBind { // validate the values before the server accepts them
-		b.setsPolicy = true
+	if class.Owns != "" && s.req.HasBind { // validate the values before the server accepts them
+		b.SetsPolicy = true
 		s.policy.Current = s.txn.Policy(s.policy.Session)
 		return s.policy.Set(variable.SetBy(class), s.setToken)
 	}
@@ -94,19 +84,19 @@ func (s *session) chooseBatchPolicy(b *batch) error {
 
 // saveTxnPolicy keeps the policy that a batch has set until the transaction ends. After a possible RESET ALL,
 // the policy is at least as strict as the initial one.
-func (s *session) saveTxnPolicy(b *batch) {
+func (s *session) saveTxnPolicy(b *request.Batch) {
 	if s.txn.Status() != wire.InTx {
 		return
 	}
-	class := &b.class
-	if b.setsPolicy {
+	class := &b.Class
+	if b.SetsPolicy {
 		s.txn.SetPolicy(s.policy.Current, s.policy.Session)
 	}
-	if s.cycle.hasBind && route.HasSetting(class.Resets, route.AllSettings) {
+	if s.req.HasBind && route.HasSetting(class.Resets, route.AllSettings) {
 		both := s.txn.Policy(s.policy.Session).Join(s.policy.Base)
 		s.txn.SetPolicy(&both, s.policy.Session)
 	}
-	if class.Reason == route.ReasonSavepoint || class.Chain || class.Multi && (class.Ends || !b.setsPolicy) {
+	if class.Reason == route.ReasonSavepoint || class.Chain || class.Multi && (class.Ends || !b.SetsPolicy) {
 		s.txn.RevertPolicy()
 	}
 }
@@ -221,16 +211,5 @@ func describeLag(n *topology.Node) string {
 		return fmt.Sprintf("%d bytes behind, time lag unknown", n.LagBytes)
 	default:
 		return fmt.Sprintf("%d bytes and %v behind", n.LagBytes, n.Lag.Round(time.Microsecond))
-	}
-}
-
-// addHint records a statement's routing hint (an lsnproxy comment in the SQL) in the batch. The
-// argument is nil if the statement has no hint.
-func (b *batch) addHint(h *variable.Hint) {
-	switch {
-	case h == nil:
-		b.hasUnhinted = true
-	case !slices.Contains(b.hints, h):
-		b.hints = append(b.hints, h)
 	}
 }

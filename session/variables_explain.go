@@ -5,30 +5,12 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // EXPLAIN (LSNPROXY) is sent as a plain EXPLAIN to the node where the statement itself would run.
 // So the statement is routed, prepared, described and checked as usual, in any protocol and format,
 // but is not executed. The proxy replaces only the result rows.
-
-// rewriteExplainOption overwrites the LSNPROXY option of an EXPLAIN in text with COSTS 0, and
-// reports whether it found the option. The length stays the same, so error positions match the
-// client's text.
-func (s *session) rewriteExplainOption(text []byte) bool {
-	if s.settings.Syntax.Encoding != route.EncodingASCIISafe {
-		return false
-	}
-	from, to, ok := route.Explained(text, s.settings.Syntax.StandardStrings)
-	if ok {
-		option := text[from:to]
-		for i := copy(option, "(COSTS 0"); i < len(option)-1; i++ {
-			option[i] = ' '
-		}
-	}
-	return ok
-}
 
 // writeExplainRows adds the result rows of an EXPLAIN (LSNPROXY) to the output, before its
 // CommandComplete.

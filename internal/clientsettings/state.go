@@ -3,6 +3,7 @@ package clientsettings
 import (
 	"crypto/sha256"
 	"fmt"
+	"strconv"
 	"strings"
 	"unique"
 
@@ -117,3 +118,9 @@ func (s *State) HasVariable(name string) bool {
 }
 
 const ReadOnly = "default_transaction_read_only"
+
+// PrivateKey returns a parse context (the key under which prepared statements are shared)
+// that no other session has.
+func (s *State) PrivateKey(pid uint32) string {
+	return s.ParseContext + "\x00" + strconv.Itoa(int(pid))
+}

@@ -1,11 +1,13 @@
-package session
+package cancel
 
 import (
 	"bytes"
 	"context"
 	"io"
+	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
@@ -29,10 +31,10 @@ const (
 	maxPeerCancels = 256
 )
 
-// stripForwardedCancelSuffix removes the suffix that another proxy appends to the key of a cancel request when it
+// StripPeerMark removes the suffix that another proxy appends to the key of a cancel request when it
 // forwards the request. It returns the client's original packet, and whether the suffix was
 // present.
-func stripForwardedCancelSuffix(packet []byte) (original []byte, forwarded bool) {
+func StripPeerMark(packet []byte) (original []byte, forwarded bool) {
 	pid, key, _ := wire.CancelRequest(packet)
 	if key, forwarded = bytes.CutSuffix(key, []byte(peerMark)); forwarded {
 		return wire.AppendCancelRequest(nil, pid, key), true
@@ -40,47 +42,53 @@ func stripForwardedCancelSuffix(packet []byte) (original []byte, forwarded bool)
 	return packet, false
 }
 
-// forwardCancelToPeers sends a client's cancel request to every address of every peer. It calls
+// Forwarder forwards cancel requests to other proxies. It is safe for concurrent use.
+type Forwarder struct {
+	Background *sync.WaitGroup // of its goroutines
+	Log        *slog.Logger
+	running    atomic.Int32 // requests that are being forwarded
+}
+
+// Forward sends a client's cancel request to every address of every peer. It calls
 // done, on any goroutine, when all of them have executed the request or the timeout has expired.
-func (s *Server) forwardCancelToPeers(packet []byte, done func()) {
-	peers := s.options().CancelPeers
+func (f *Forwarder) Forward(packet []byte, peers []string, done func()) {
 	pid, key, ok := wire.CancelRequest(packet)
 	if !ok || len(peers) == 0 {
 		done()
 		return
 	}
-	if s.peerCancels.Add(1) > maxPeerCancels {
-		s.peerCancels.Add(-1)
+	if f.running.Add(1) > maxPeerCancels {
+		f.running.Add(-1)
 		done()
 		return
 	}
 	marked := wire.AppendCancelRequest(nil, pid, []byte(string(key)+peerMark))
-	s.background.Go(func() { // ends within peerCancelTimeout; Server.Close waits for it
+	f.Background.Go(func() { // ends within peerCancelTimeout
 		defer done()
-		defer s.peerCancels.Add(-1)
+		defer f.running.Add(-1)
 		ctx, cancel := context.WithTimeout(context.Background(), peerCancelTimeout)
 		defer cancel()
 		var wg sync.WaitGroup
 		for _, peer := range peers {
-			wg.Go(func() { s.sendCancelToPeer(ctx, peer, marked) })
+			wg.Go(func() { f.sendToPeer(ctx, peer, marked) })
 		}
 		wg.Wait()
 	})
 }
 
-// sendCancelToPeer sends packet to all addresses of peer, which is host:port. Failures are logged
+// sendToPeer sends packet to all addresses of peer, which is host:port. Failures are logged
 // at level debug, because any client can cause the messages and a peer may be restarting.
-func (s *Server) sendCancelToPeer(ctx context.Context, peer string, packet []byte) {
+func (f *Forwarder) sendToPeer(ctx context.Context, peer string, packet []byte) {
 	host, port, _ := net.SplitHostPort(peer)
 	ips, err := servers.LookupHost(ctx, host)
 	if err != nil {
-		s.log.Debug("could not forward cancel request", "peer", peer, "error", err)
+		f.Log.Debug("could not forward cancel request", "peer", peer, "error", err)
 	}
 	var wg sync.WaitGroup
 	for _, ip := range ips {
 		wg.Go(func() {
 			if err := sendCancel(ctx, net.JoinHostPort(ip, port), packet); err != nil {
-				s.log.Debug("could not forward cancel request", "peer", peer, "error", err)
+				f.Log.Debug("could not forward cancel request", "peer", peer, "error", err)
 			}
 		})
 	}

@@ -1,4 +1,4 @@
-package session
+package request
 
 import (
 	"regexp"
@@ -34,7 +34,7 @@ func FuzzAnsweredBy(f *testing.F) {
 		}
 		for due, pattern := range patterns {
 			want := pattern.Match(types) && len(rest) == 0 && string(wire.Body(last)) == "I"
-			if got := (&simpleRead{expectedTypes: due}).isCompleteResponse(data); got != want {
+			if got := (&request.SimpleRead{expectedTypes: due}).IsCompleteResponse(data); got != want {
 				t.Errorf("%q where %s is due: %t", data, due, got)
 			}
 		}

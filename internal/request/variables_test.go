@@ -1,4 +1,4 @@
-package session
+package request
 
 import (
 	"strconv"
@@ -14,14 +14,14 @@ import (
 func TestPortalPurposesAreBounded(t *testing.T) {
 	t.Parallel()
 	s, explain := new(session), &prepared.Statement{ParseContext: prepared.ExplainMark}
-	for i := range 10 * maxPortalPurposes {
+	for i := range 10 * request.maxPortalPurposes {
 		name := []byte(strconv.Itoa(i) + strings.Repeat("x", 1000))
-		if s.recordPortalPurpose(name, explain, route.Read); s.portalPurposes[string(portalKey(name))].purpose != exchange.PurposeExplain {
+		if s.req.RecordPortalPurpose(name, explain, route.Read); s.req.portalPurposes[string(request.portalKey(name))].purpose != exchange.PurposeExplain {
 			t.Fatalf("portal %d is not recorded", i)
 		}
 	}
 	size := 0
-	for name := range s.portalPurposes {
+	for name := range s.req.portalPurposes {
 		size += len(name)
 	}
 	if size > 64<<10 {
