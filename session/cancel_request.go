@@ -6,7 +6,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/cancel"
-	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -102,10 +101,4 @@ func (s *session) recordCancelRequestResult(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil
 	s.waiter.Wake()
-}
-
-// awaitCancelRequests waits until the server has received all cancel requests for c. It reports whether the event loop
-// has closed instead.
-func (s *session) awaitCancelRequests(c *backend.Conn) (closed bool) {
-	return c.Cancels > 0 && !s.waiter.Until(wait.Forever, func() bool { return c.Cancels == 0 })
 }

@@ -11,7 +11,7 @@ import "time"
 // connection lost with the given cause. It runs on the session's event loop.
 func (s *session) interruptConn(cause error) {
 	c := s.held.Conn
-	s.closeCause = cause
+	s.relay.CloseCause = cause
 	c.Hunted = c.Hunted || !s.batchMayCommit()
 	c.Interrupt()
 	s.waiter.Wake() // the task may be waiting for something other than the connection
@@ -28,5 +28,5 @@ func (s *session) abandonedCancelDelay() time.Duration {
 	if limit == 0 || s.requestState == nil {
 		return limit
 	}
-	return max(soon, limit-(s.loop.Clock()-max(s.heldSince, s.lastInputAt)))
+	return max(soon, limit-(s.loop.Clock()-max(s.heldSince, s.relay.LastInputAt)))
 }

@@ -101,7 +101,7 @@ func (s *session) terminate() {
 	case c == nil:
 		s.terminated, s.waiter.Cancelled = true, true
 		s.waiter.Wake()
-	case s.closeCause == nil:
+	case s.relay.CloseCause == nil:
 		s.terminated = true
 		s.cancelInBackground(c)
 		s.interruptConn(errTerminated)

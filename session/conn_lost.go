@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -16,13 +17,13 @@ import (
 
 // handleSettingsSyncError discards a connection on which the session's settings could not be
 // applied, and returns the server's error. The client's batch has not run.
-func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
+func (s *session) handleSettingsSyncError(syncErr *relay.SettingsSyncError) error {
 	s.front.Out.Reset(s.held.Conn)
-	s.releaseServerWriteBuffer()
+	s.out.ReleaseBuffer()
 	s.req.ExpectSyncAfterProxyError(0)
-	s.abandonPendingMessages()
+	s.relay.Abandon()
 	s.discardConn()
-	return syncErr.cause
+	return syncErr.Cause
 }
 
 // handleConnLossInFollowUpQuery handles a connection that was lost after the client's response was complete,
@@ -35,18 +36,18 @@ func (s *session) handleConnLossInFollowUpQuery() {
 		s.recordRead()
 	}
 	s.req.ConsumeBatch(&s.front.In)
-	s.releaseServerWriteBuffer()
+	s.out.ReleaseBuffer()
 	s.req.RecordPins(&s.req.Class) // state that the batch has created ends the session, after the response
 	s.discardConn()
 }
 
 // handleConnLossAfterResponse handles a connection that was lost after the whole response had been
 // forwarded. An open transaction is lost, which the client learns with its next request.
-func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
+func (s *session) handleConnLossAfterResponse(lost *relay.ConnLostError) error {
 	s.txn.FinishBatch(s.req.ReadyStatus, s.req.Failed)
 	s.req.ConsumeBatch(&s.front.In)
-	s.releaseServerWriteBuffer()
-	if err := s.flushToClient(); err != nil {
+	s.out.ReleaseBuffer()
+	if err := s.relay.Flush(); err != nil {
 		return err
 	}
 	return s.handleIdleConnLoss(lost)
@@ -56,16 +57,16 @@ func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 // client gets an error, and its transaction is lost. The session continues unless the server
 // terminated it on purpose, session state was lost with the connection, or a message was only
 // partly forwarded.
-func (s *session) handleConnLossDuringBatch(l *connLostError) error {
+func (s *session) handleConnLossDuringBatch(l *relay.ConnLostError) error {
 	c := &s.req.Cycle
-	clientErr := newConnLossClientError(l.cause, c.FatalErr)
+	clientErr := newConnLossClientError(l.Cause, c.FatalErr)
 	endsTxn := c.Class.Kind == route.Commit || c.Class.Kind == route.Rollback
 	outcomeUnknown := s.held.OnLeader && c.SentToServer && !c.Failed && !c.IsCopying() && s.txn.MayHaveCommitted(&c.Class)
-	timedOut := errors.Is(l.cause, errQueryTimeout) || errors.Is(l.cause, errTransactionTimeout)
-	if l.endsSession && c.FatalErr != nil && c.Class.Kind != route.Commit && !c.Class.Multi {
+	timedOut := errors.Is(l.Cause, errQueryTimeout) || errors.Is(l.Cause, errTransactionTimeout)
+	if l.EndsSession && c.FatalErr != nil && c.Class.Kind != route.Commit && !c.Class.Multi {
 		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
 	}
-	if errors.Is(l.cause, errCommitUnconfirmed) {
+	if errors.Is(l.Cause, relay.ErrCommitUnconfirmed) {
 		s.srv.counters.UnknownOutcomes.Add(1)
 		outcomeUnknown = true
 	} else if outcomeUnknown {
@@ -89,23 +90,23 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	midMessage := c.ServerBytesLeft > 0
 	if !timedOut { // a timeout has already been logged
 		s.srv.logLimiter.Warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.held.Conn.Node].Address,
-			"cause", l.cause, "told", clientErr.Code)
+			"cause", l.Cause, "told", clientErr.Code)
 	}
 	answered := c.Answered()
-	if c.ResponseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
+	if c.ResponseHeld && !l.EndsSession { // otherwise the part of the response that has arrived is forwarded
 		s.front.Out.Reset(s.held.Conn)
 		c.MarkResponsesDiscarded()
 		answered = 0
 	}
-	s.releaseServerWriteBuffer()
+	s.out.ReleaseBuffer()
 	c.ExpectSyncAfterProxyError(answered)
-	s.abandonPendingMessages()
+	s.relay.Abandon()
 	hadState := s.discardLostConn()
 	if midMessage {
 		return errSessionEnded // an error cannot be sent in the middle of another message
 	}
-	if l.endsSession || hadState {
-		if err := s.flushToClient(); err != nil {
+	if l.EndsSession || hadState {
+		if err := s.relay.Flush(); err != nil {
 			return err
 		}
 		clientErr.Severity = "FATAL"
@@ -125,7 +126,7 @@ func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 	case fatal != nil:
 		e := *fatal
 		return &e
-	case errors.Is(cause, errCommitUnconfirmed):
+	case errors.Is(cause, relay.ErrCommitUnconfirmed):
 		e := unconfirmedCommitError
 		return &e
 	case errors.Is(cause, errTerminated):
@@ -143,7 +144,7 @@ func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 	case errors.Is(cause, errServerShuttingDown):
 		e := serverShutdownError
 		return &e
-	case errors.Is(cause, errFollowerPromoted), errors.Is(cause, errDatabaseRenamed):
+	case errors.Is(cause, relay.ErrFollowerPromoted), errors.Is(cause, relay.ErrDatabaseRenamed):
 		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: cause.Error()}
 	case errors.Is(cause, errServerChanged):
 		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: errServerChanged.Error()}
@@ -151,17 +152,4 @@ func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server is not responding"}
 	}
 	return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server closed the connection unexpectedly"}
-}
-
-// isSettingsSyncError reports whether err means that the session's settings could not be applied to
-// a server connection.
-func isSettingsSyncError(err error) bool {
-	_, ok := errors.AsType[*settingsSyncError](err)
-	return ok
-}
-
-// isRecoverableConnLoss reports whether err is a lost connection that does not end the session.
-func isRecoverableConnLoss(err error) bool {
-	lost, ok := errors.AsType[*connLostError](err)
-	return ok && !lost.endsSession
 }

@@ -78,8 +78,8 @@ func (s *session) resetAndReleaseConn() {
 	}
 	s.releaseAssignedBackend() // if the connection stayed reserved for this client, no waiting session could get it
 	var state byte
-	err := s.runInternalQueries(func() error {
-		_, err := s.queryValue("DISCARD ALL")
+	err := s.relay.Silently(func() error {
+		_, err := s.relay.Value("DISCARD ALL")
 		state = s.req.InternalStatus
 		return err
 	})

@@ -48,10 +48,10 @@ func (s *session) vacateDatabases(b *request.Batch) error {
 // if the role may not read pg_database or pg_roles.
 func (s *session) lacksDatabasePrivilege(name string, copies bool) (bool, error) {
 	var allowed string
-	err := s.queryBeforeBatch(func() error {
-		readable, err := s.queryValue(mayReadDatabasesQuery) // an error would abort the client's transaction
+	err := s.relay.Internally(func() error {
+		readable, err := s.relay.Value(mayReadDatabasesQuery) // an error would abort the client's transaction
 		if err == nil && readable == "t" {
-			allowed, err = s.queryValue(buildDatabasePrivilegeQuery(name, copies))
+			allowed, err = s.relay.Value(buildDatabasePrivilegeQuery(name, copies))
 		}
 		return err
 	})

@@ -45,7 +45,7 @@ type bufferedCursor struct {
 // mayUseBufferedCursor reports whether the batch may declare or use a cursor whose rows are stored
 // in the proxy.
 func (s *session) mayUseBufferedCursor(b *request.Batch) bool {
-	return (len(s.cursors) > 0 || b.Class.Opens && b.Class.Kind != route.Read) && s.capture == nil
+	return (len(s.cursors) > 0 || b.Class.Opens && b.Class.Kind != route.Read) && s.relay.Capture == nil
 }
 
 // serveBufferedCursor responds to a batch that declares, describes, fetches from or closes a cursor
@@ -244,7 +244,7 @@ func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, r
 func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
 	s.req.ConsumeBatch(&s.front.In)
 	s.front.Out.AppendMessage(s.held.Conn, appendResponse)
-	return s.sendReadyForQuery()
+	return s.relay.SendReadyForQuery()
 }
 
 // moveCursorToLeader recreates on the leader a cursor whose rows are stored in the proxy.

@@ -31,11 +31,11 @@ type capturedResponse struct {
 func (s *session) runAndCaptureResponse(messages []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
 	in, savedCycle, unnamed := s.front.In, s.req.Replace(request.Cycle{}), s.statements.Unnamed
-	s.front.In, s.statements.Unnamed, s.capture = wire.Buffer{}, nil, result
+	s.front.In, s.statements.Unnamed, s.relay.Capture = wire.Buffer{}, nil, result
 	defer func() {
 		s.req.ReleaseBuffers(&s.loopState.requests)
 		s.req.Replace(savedCycle)
-		s.front.In, s.statements.Unnamed, s.capture = in, unnamed, nil
+		s.front.In, s.statements.Unnamed, s.relay.Capture = in, unnamed, nil
 		s.front.Out.AppendMessage(s.held.Conn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
 	}()
 	s.front.In.Attach(messages)
@@ -43,8 +43,8 @@ func (s *session) runAndCaptureResponse(messages []byte, limit int) (*capturedRe
 	return result, s.serveNextBatch()
 }
 
-// write consumes the next bytes of the response, which may end in the middle of a message.
-func (c *capturedResponse) write(data []byte) {
+// Write consumes the next bytes of the response, which may end in the middle of a message.
+func (c *capturedResponse) Write(data []byte) {
 	skipped := min(c.bytesToSkip, len(data))
 	c.bytesToSkip -= skipped
 	data = append(c.partial, data[skipped:]...)

@@ -67,7 +67,7 @@
 //  3. acquireConnForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
 //     follower may have restarted since it was sampled.
 //  4. syncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
-//  5. runBatch prepares the statements that the connection lacks and queues the messages. relayUntilResponseEnds sends them and
+//  5. runBatch prepares the statements that the connection lacks and queues the messages. Run sends them and
 //     forwards the response, which it holds back until the first row.
 //  6. If the follower refuses the read or the connection is lost while the response is held back,
 //     prepareReadRetry prepares another attempt from step 2.

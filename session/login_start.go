@@ -79,6 +79,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	s.poolMode = policy.Mode
 	s.db, s.user = s.srv.getOrCreateDatabaseState(s.connSpec.login)
 	s.statements = prepared.NewSet(s.db.statements)
+	s.connectRequestState()
 	if at := int64(account.ChangedAt); account.Altered && at > s.user.alteredAt.Load() {
 		s.user.alteredAt.Store(at)
 	}

@@ -38,7 +38,7 @@ func (s *Server) closeHeldConnections(node int) {
 func (ls *loopState) closeHeldConnections(node int) {
 	ls.wakeSessionsWaitingForFormerLeader()
 	for x := range ls.sessions {
-		if x.held.Conn != nil && x.held.Conn.Node == node && x.closeCause == nil {
+		if x.held.Conn != nil && x.held.Conn.Node == node && x.relay.CloseCause == nil {
 			x.interruptConn(errServerChanged)
 		}
 	}

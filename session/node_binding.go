@@ -1,23 +1,16 @@
 package session
 
 import (
-	"errors"
 	"sync/atomic"
 
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // A follower's connection belongs to one database, and to a server that refuses writes. The pool
 // drops its idle connections when either changes. This file does the same for held connections.
-
-// Causes of a connection loss.
-var (
-	errFollowerPromoted = errors.New("the follower that served this session was promoted")
-	errDatabaseRenamed  = errors.New("the database was renamed or dropped")
-)
 
 // watchDatabases passes the leader's list of databases to the pool, and discards the catalog of a name
 // that has come to mean another database.
@@ -40,10 +33,10 @@ func (s *Server) watchDatabases() {
 	})
 }
 
-// checkFollowerConn returns a connLostError if the batch must not run on the held follower connection.
+// checkFollowerConn returns a ConnLostError if the batch must not run on the held follower connection.
 func (s *session) checkFollowerConn() error {
 	if !s.held.Group.InCurrentDatabase(s.held.Conn) {
-		return &connLostError{cause: errDatabaseRenamed}
+		return &relay.ConnLostError{Cause: relay.ErrDatabaseRenamed}
 	}
 	// A transaction that began on a standby stays read-only, so only a new one can write. Before its
 	// Sync has arrived, a batch may still begin one.
@@ -55,7 +48,7 @@ func (s *session) checkFollowerConn() error {
 		}
 	}
 	if s.held.IsPromoted() && (s.readOnly || mayBeginWrite || !s.txn.IsOnServer()) {
-		return &connLostError{cause: errFollowerPromoted}
+		return &relay.ConnLostError{Cause: relay.ErrFollowerPromoted}
 	}
 	return nil
 }
@@ -63,30 +56,12 @@ func (s *session) checkFollowerConn() error {
 // refreshStandbyStatus makes the server report whether it was promoted, which it does before each
 // ReadyForQuery. A health check may show that much later. A Sync does not affect an open transaction.
 func (s *session) refreshStandbyStatus() error {
-	run := s.queryBeforeBatch
-	if s.pendingSettings != nil { // they are sent together with the batch
-		run = s.runInternalQueries
+	run := s.relay.Internally
+	if s.out.Pending != nil { // they are sent together with the batch
+		run = s.relay.Silently
 	}
 	return run(func() error {
-		s.ensureServerWriteBuffer()
-		return s.sendSyncAndWait()
+		s.out.EnsureBuffer()
+		return s.relay.SyncAndAwait()
 	})
-}
-
-// needsReadOnlyGuard reports whether a read-only session is about to send a batch that may begin a
-// transaction and write. DISCARD ALL must be the first statement of its transaction.
-func (s *session) needsReadOnlyGuard() bool {
-	c := &s.req.Cycle
-	return s.readOnly && !s.txn.IsOnServer() && !c.SentToServer && c.Class.Reset != route.ResetDiscardAll &&
-		(c.AwaitingSync || !sqltext.IsRead(c.Class.Kind) && (c.Class.Multi || c.Class.Kind == route.Write && !c.Class.SetsOnly))
-}
-
-// queueReadOnlyGuard makes the transaction read-only in which the next message of a read-only session
-// runs, in case its follower is promoted while the message is on its way. No Sync follows the guard,
-// so both share a transaction. It takes no snapshot, so the client can still choose the isolation level.
-func (s *session) queueReadOnlyGuard(next byte) {
-	if next == wire.Query && !s.req.Class.Multi && s.held.ServerKeepsImplicitTxn() {
-		return // the guard's transaction would stay open, even if its Execute were suspended
-	}
-	s.req.Command("SET transaction_read_only = on")
 }

@@ -28,7 +28,7 @@ func (ls *loopState) closeIdleConnsToNode(node int) {
 		switch {
 		case x.held.Conn == nil && x.waitsForFormerLeader():
 			x.waiter.Wake()
-		case x.held.Conn != nil && x.held.Conn.Node == node && x.closeCause == nil && !x.isBusy() && !x.txn.IsOpen():
+		case x.held.Conn != nil && x.held.Conn.Node == node && x.relay.CloseCause == nil && !x.isBusy() && !x.txn.IsOpen():
 			x.interruptConn(errServerShuttingDown)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -55,8 +56,8 @@ func (s *session) canRetryReadElsewhere(v *topology.View) bool {
 // isUnresponsiveServerError reports whether err is the loss of a connection that the proxy closed
 // because its server stopped responding.
 func isUnresponsiveServerError(err error) bool {
-	lost, ok := errors.AsType[*connLostError](err)
-	return ok && lost.cause == errServerUnresponsive
+	lost, ok := errors.AsType[*relay.ConnLostError](err)
+	return ok && lost.Cause == errServerUnresponsive
 }
 
 // useWhileReachable calls use with a connection that the session has acquired but does not hold as

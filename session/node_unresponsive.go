@@ -105,7 +105,7 @@ func (ls *loopState) closeUnresponsiveConns(node int) {
 		if x.held.Conn == nil && int(x.queuedForLeader) == node && v.Nodes[node].Unreachable != 0 {
 			x.waiter.Wake()
 		}
-		if x.held.Conn == nil || x.held.Conn.Node != node || x.closeCause != nil || !x.shouldAbandonServerConn(v, now) {
+		if x.held.Conn == nil || x.held.Conn.Node != node || x.relay.CloseCause != nil || !x.shouldAbandonServerConn(v, now) {
 			continue
 		}
 		x.srv.counters.SilentConnections.Add(1)

@@ -32,7 +32,7 @@ func queriesOnClientConnections() []string {
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false, "app.text"), setting.AtDefaultQuery(names),
 		setting.SetLocalQuery(" app.text=c3a9 role=6e6f6e65"), string(bytes.TrimRight(withoutRows([]byte("SELECT 1;\x00"), true), "\x00")),
 		held.CheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
-		buildOpenCursorsQuery([]string{"c"}), cancel.PrivilegeQuery("tenant"), held.UsableSchemaQuery("11 2200"), parseSettingsQuery,
+		buildOpenCursorsQuery([]string{"c"}), cancel.PrivilegeQuery("tenant"), held.UsableSchemaQuery("11 2200"), outbound.parseSettingsQuery,
 		greeting.readOnlySourceQuery, mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),
 		setting.SwapQuery([]setting.Assignment{{Name: "timezone"}, {Name: "role", Value: "postgres", HasValue: true}},
 			[]setting.Assignment{{Name: "search_path", Value: "tenant, pg_catalog"}}),

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -9,19 +10,6 @@ import (
 
 // A client can send any number of messages before its Sync. The proxy forwards such a batch in
 // parts, and limits how many of its messages it tracks.
-
-// longBatchPeriod is how many bytes of a batch are forwarded between two calls of dropCompletedSteps.
-const longBatchPeriod = 1 << 20
-
-// dropCompletedSteps adds the messages that have their responses to the statistics, and forgets them.
-func (s *session) dropCompletedSteps() {
-	c := &s.req.Cycle
-	if c.HasFailed() || c.ResponseHeld {
-		return
-	}
-	c.DropAnswered(s.finishSteps)
-	s.requestStart = s.loop.Clock() // the time so far belongs to the dropped statements
-}
 
 // prepareFollowerTxnForCutBatch handles a batch that was cut off before its Sync or Flush, in a
 // transaction on a follower. The rest may read any table or create session state.
@@ -79,8 +67,8 @@ func (s *session) mustSplitFollowerTxnBatch(b *request.Batch, typ byte, size int
 // checkLongBindOnFollower refuses a long Bind, in a transaction that cannot move, if its statement
 // needs the leader.
 func (s *session) checkLongBindOnFollower() error {
-	for s.front.In.Len() < longMessagePrefix {
-		if err := s.front.GrowAndRead(longMessagePrefix); err != nil {
+	for s.front.In.Len() < relay.LongMessagePrefix {
+		if err := s.front.GrowAndRead(relay.LongMessagePrefix); err != nil {
 			return err
 		}
 	}

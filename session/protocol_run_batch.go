@@ -1,7 +1,8 @@
 package session
 
 import (
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/outbound"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -19,7 +20,7 @@ func (s *session) runBatch(b *request.Batch, retryable bool) error {
 		return errCancelled
 	}
 	if s.held.OnLeader && !s.mayContinueOnLeader() {
-		return &connLostError{cause: errLeaderChanged}
+		return &relay.ConnLostError{Cause: errLeaderChanged}
 	}
 	if s.held.OnLeader && s.readOnly {
 		return errNowReadOnly
@@ -45,12 +46,14 @@ func (s *session) runBatch(b *request.Batch, retryable bool) error {
 	if err != nil {
 		return err
 	}
-	s.queueBatch(b, preQueries)
+	if s.out.Batch(b, preQueries); !b.Complete {
+		c.MayCommit = s.held.OnLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
+	}
 	s.queueFollowUpQueries(b)
 	if !c.ResponseHeld {
 		c.ConsumeBatch(&s.front.In)
 	}
-	return s.relayUntilResponseEnds()
+	return s.relay.Run()
 }
 
 // preparePoolForBatch prepares the pool's other connections for a batch that affects them. Such a
@@ -106,39 +109,12 @@ func (s *session) prepareConnForBatch(b *request.Batch) (preQueries []string, er
 	if len(preQueries) == 0 || s.txn.ServerStatus() != wire.InTx {
 		return preQueries, nil
 	}
-	_, err = s.queryTxnStatus(func() {
+	_, err = s.relay.TxnStatus(func() {
 		for _, sql := range preQueries {
-			s.queueQuery(sql)
+			s.out.Query(sql)
 		}
 	})
 	return nil, err
-}
-
-// queueBatch queues the batch for the held connection, with the internal queries that go before and
-// after it.
-func (s *session) queueBatch(b *request.Batch, preQueries []string) {
-	c := &s.req.Cycle
-	c.ResponseHeld = c.Retryable || s.pendingSettings != nil
-	s.ensureServerWriteBuffer()
-	if c.InReadOnlyBlock {
-		preQueries = append(preQueries, "BEGIN READ ONLY")
-	}
-	if s.queueUnsentMessages(s.held.Conn, preQueries); c.InReadOnlyBlock {
-		s.req.Call(oidInsertLSN, exchange.ResultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
-		s.req.Query("COMMIT", exchange.Step{})
-		c.MarkQueued()
-	}
-	if c.EndsWithProxySync {
-		s.req.Sync()
-		c.MarkQueued()
-	}
-	if c.OutputIsDue = b.EndsWithFlush; !b.Complete {
-		if b.EndsWithFlush || c.IsFull() {
-			s.req.Flush()
-		}
-		c.MayCommit = s.held.OnLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
-		c.ConsumeBatch(&s.front.In)
-	}
 }
 
 // queueFollowUpQueries queues the internal queries that are known to be needed after the batch:
@@ -146,19 +122,19 @@ func (s *session) queueBatch(b *request.Batch, preQueries []string) {
 func (s *session) queueFollowUpQueries(b *request.Batch) {
 	c := &s.req.Cycle
 	if names := s.settingsToQueryAfter(b); len(names) > 0 {
-		s.queueSettingsQuery(names, s.req.IsStandaloneSet(&b.Class))
+		s.out.SettingsQuery(names, s.req.IsStandaloneSet(&b.Class))
 	}
 	if c.MayCommit && b.Complete && s.fetchesLSNAfterCommit() && s.req.CommitsAndEndsIdle(&c.Class) {
-		s.queueLSNCall(oidInsertLSN)
+		s.out.LSNCall(outbound.InsertLSN)
 		if s.srv.tokens.LeaderSnapshot.TryStartRefresh() {
-			s.queueSnapshotCall()
+			s.out.SnapshotCall()
 		}
 	}
 	// the snapshot call must come last, because the client's response does not wait for it
 	if b.Complete && s.shouldPrefetchSnapshot(&c.Class) {
 		// the snapshot is valid only until the leader changes, so record the current epoch
 		s.token.FollowerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch)
-		s.queueSnapshotCall()
+		s.out.SnapshotCall()
 		c.SnapshotPrefetched = true
 	}
 }

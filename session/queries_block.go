@@ -1,11 +1,6 @@
 package session
 
-import (
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
-	"github.com/lsnproxy/lsnproxy/internal/prepared"
-	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/wire"
-)
+import "github.com/lsnproxy/lsnproxy/route"
 
 // ParseFingerprint validates a fingerprint as [Server.Queries] lists it, and returns its canonical
 // spelling.
@@ -21,15 +16,3 @@ func ParseFingerprint(text string) (string, error) {
 // database; those that are already running continue. Transaction control commands are never blocked.
 // If a fingerprint is invalid, the set stays as it was.
 func (s *Server) SetBlocked(fingerprints []string) error { return s.blocked.Set(fingerprints) }
-
-// queueFailureForBlockedStatement replaces a blocked Query or Bind message with a message that is certain to fail
-// on the server, and queues the replacement.
-func (s *session) queueFailureForBlockedStatement(st *exchange.Step, msg []byte) {
-	if st.Type == wire.Query {
-		s.req.Out = wire.AppendQuery(s.req.Out, "statement blocked by lsnproxy") // deliberately invalid SQL, so that the server reports an error
-		return
-	}
-	portal, rest, _ := wire.CString(wire.Body(msg))
-	_, rest, _ = wire.CString(rest)
-	s.req.Out = append(wire.AppendBindHead(s.req.Out, portal, prepared.MissingName, len(rest)), rest...)
-}

@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -175,20 +176,20 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	case c.RetrySQLState != "" && err == nil:
 		s.handleFollowerRefusal(r, t)
 		return true
-	case c.ResponseHeld && c.Retryable && isUnresponsiveServerError(err) && isRecoverableConnLoss(err): // several nodes can vanish together
+	case c.ResponseHeld && c.Retryable && isUnresponsiveServerError(err) && relay.IsRecoverableConnLoss(err): // several nodes can vanish together
 		s.srv.counters.Retries.Add(1)
-	case c.ResponseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
+	case c.ResponseHeld && !t.followerRefused && !t.connLost && relay.IsRecoverableConnLoss(err):
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
-	case isSettingsSyncError(err) && (!r.onLeader || c.ResetsConn) && !s.waiter.Cancelled: // for example, the follower has not yet replayed the creation of the session's role
-	case isSettingsSyncError(err) && s.settingsDenied && t.leaderRetries < maxLeaderAttempts-1 && !s.waiter.Cancelled: // see PrepareRetry
+	case relay.IsSettingsSyncError(err) && (!r.onLeader || c.ResetsConn) && !s.waiter.Cancelled: // for example, the follower has not yet replayed the creation of the session's role
+	case relay.IsSettingsSyncError(err) && s.out.SettingsDenied && t.leaderRetries < maxLeaderAttempts-1 && !s.waiter.Cancelled: // see PrepareRetry
 		t.leaderRetries++
 	default:
 		return false
 	}
 	s.front.Out.Reset(s.held.Conn)
 	s.discardConn()
-	s.releaseServerWriteBuffer()
+	s.out.ReleaseBuffer()
 	c.ResetForRetry()
 	s.avoidNodeUnlessLast(t, r.node)
 	return true

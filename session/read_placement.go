@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -168,8 +169,8 @@ func (s *session) isReplayConfirmed(r *routeDecision) bool {
 // It discards the connection on error.
 func (s *session) queryReplayLSN() (lsn.LSN, error) {
 	var at lsn.LSN
-	err := s.runInternalQueries(func() (err error) {
-		at, err = s.queryLSN(oidReplayLSN)
+	err := s.relay.Silently(func() (err error) {
+		at, err = s.relay.LSN(outbound.ReplayLSN)
 		return err
 	})
 	if err != nil {

@@ -80,7 +80,7 @@ func (s *session) Try() (done bool) {
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
 		s.settings.Syntax == sqltext.DefaultSyntax && s.settings.Dirty == "" && !s.settings.DefaultSerializable && !s.statements.UnnamedTooLong &&
-		s.held.Pins == route.PinNone && !s.held.RecheckPins && !s.sentinelPending && s.txn == (txn.Txn{}) && s.held.UnresolvedOnLostConn == nil
+		s.held.Pins == route.PinNone && !s.held.RecheckPins && s.txn == (txn.Txn{}) && s.held.UnresolvedOnLostConn == nil
 }
 
 // canContinueNormally reports whether the session can continue normally: no termination, hang-up,
@@ -163,7 +163,8 @@ func (s *session) sendShortcutRequest() bool {
 	}
 	data := read.BytesForServer(&s.front.In)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
-		s.ensureServerWriteBuffer()
+		s.connectRequestState()
+		s.out.EnsureBuffer()
 		s.req.Out = append(s.req.Out, data[n:]...)
 	}
 	return s.expectShortcutResponse()

@@ -18,7 +18,7 @@ import (
 func shortcutGuards(s *session) []any {
 	return []any{
 		&s.db, &s.config, &s.settings.Syntax, &s.settings.Dirty,
-		&s.settings.DefaultSerializable, &s.statements.UnnamedTooLong, &s.held.Pins, &s.held.RecheckPins, &s.sentinelPending, &s.txn,
+		&s.settings.DefaultSerializable, &s.statements.UnnamedTooLong, &s.held.Pins, &s.held.RecheckPins, &s.out.MarkerPending, &s.txn,
 		&s.held.UnresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}
 }

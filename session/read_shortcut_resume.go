@@ -13,7 +13,7 @@ func (s *session) resumeShortcut() error {
 	switch {
 	case s.shortcut.stage == stageFlushing:
 		s.shortcut = shortcutRead{}
-		err := s.flushToClient()
+		err := s.relay.Flush()
 		s.servingRequest = false
 		return err
 	case s.held.Conn == nil:
@@ -42,7 +42,7 @@ func (s *session) finishReadOnGeneralPath(b *request.Batch) (err error) {
 	r, t := &sc.route, &readAttempts{count: 1}
 	switch {
 	case sc.stage == stageSent:
-		err = s.relayResponseToSentRead()
+		err = s.relay.Resume()
 	case sc.speculative && sc.acquireErr == nil:
 		return s.retryWithoutSpeculation(b, &sc)
 	default:
@@ -57,24 +57,4 @@ func (s *session) finishReadOnGeneralPath(b *request.Batch) (err error) {
 		return s.runReadAttempts(b, t.next())
 	}
 	return s.finishRead(b, r, err)
-}
-
-// relayResponseToSentRead relays the response to a read that the event loop has already begun to send to the
-// server. Any unsent bytes of the read are in s.req.Out.
-func (s *session) relayResponseToSentRead() error {
-	c := &s.req.Cycle
-	c.Retryable, c.ResponseHeld, c.SentToServer = true, true, true
-	unsent, buf := s.req.Out, s.serverOutBuf
-	s.req.Out, s.serverOutBuf = nil, nil
-	s.ensureServerWriteBuffer()
-	s.queueUnsentMessages(s.held.Conn, nil) // called only to record which responses to expect; the queued bytes are dropped
-	s.releaseServerWriteBuffer()
-	s.req.Out, s.serverOutBuf = unsent, buf
-	if err := s.scanServerMessages(); err != nil {
-		return err
-	}
-	if err := s.flushResponseIfAllowed(); err != nil {
-		return err
-	}
-	return s.relayUntilResponseEnds()
 }

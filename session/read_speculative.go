@@ -60,7 +60,7 @@ const discardResponseTimeout = 50 * time.Millisecond
 func (s *session) discardSpeculativeResponse(st *prepared.Statement) {
 	if len(s.req.Out) > 0 || !s.discardResponse(wait.After(discardResponseTimeout)) {
 		s.cancelInBackground(s.held.Conn)
-		s.releaseServerWriteBuffer()
+		s.out.ReleaseBuffer()
 		s.discardConn()
 		return
 	}

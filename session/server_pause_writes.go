@@ -58,7 +58,7 @@ func (s *session) waitIfWritesPaused() error {
 		if err != nil {
 			return err
 		}
-		s.lastInputAt = s.loop.Clock() // the wait does not count against the query timeout
+		s.relay.LastInputAt = s.loop.Clock() // the wait does not count against the query timeout
 	}
 	s.mayWrite = true
 	return nil

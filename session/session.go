@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/cancel"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
@@ -12,6 +13,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/token"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -55,8 +57,7 @@ type session struct {
 	txn            txn.Txn
 	statements     prepared.Set
 
-	queuedForLeader   int32 // index of the leader node while the session waits for a connection to it; otherwise noNode
-	sentinelPending   bool
+	queuedForLeader   int32       // index of the leader node while the session waits for a connection to it; otherwise noNode
 	readConflicted    bool        // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
 	briefUse          bool        // the next connection that the session acquires will be released after one response
 	shouldStopWaiting func() bool // reports whether to stop waiting for a pooled connection
@@ -109,6 +110,7 @@ func (s *session) Run(t *reactor.Task) {
 	}
 	s.waiter.Task = t
 	s.acquireRequestState()
+	s.connectRequestState()
 	err := s.serveUntilIdle()
 	s.waiter.Task = nil
 	if err != nil {
@@ -214,11 +216,12 @@ func (s *session) close(err error) {
 	s.client.OnReady(nil)
 	_ = s.client.Close()
 	if s.requestState != nil {
+		s.connectRequestState()
 		if s.front.In.Attached() {
 			s.front.In.Consume(s.front.In.Len())
 			s.front.ReleaseInput()
 		}
-		s.releaseServerWriteBuffer()
+		s.out.ReleaseBuffer()
 	}
 	s.statements.Close()
 	s.srv.removeSession(s)
@@ -226,7 +229,7 @@ func (s *session) close(err error) {
 
 // setServerConn makes c the session's server connection until releaseConn or discardConn is called.
 func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
-	s.held.Conn, s.held.Group, s.held.OnLeader, s.closeCause = c, g, leader, nil
+	s.held.Conn, s.held.Group, s.held.OnLeader, s.relay.CloseCause = c, g, leader, nil
 	s.heldSince = s.loop.Clock()
 	if !c.In.Attached() {
 		c.In.Attach(s.loop.Borrow())
@@ -239,14 +242,14 @@ func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
 // which would conflict with another client's.
 func (s *session) releaseConn() {
 	c, g := s.held.Conn, s.held.Group
-	s.held.Conn, s.held.Group = nil, nil // new cancel requests no longer reach the connection
-	closed := s.awaitCancelRequests(c)   // one in flight must not hit the next session's query
+	s.held.Conn, s.held.Group = nil, nil     // new cancel requests no longer reach the connection
+	closed := cancel.AwaitSent(&s.waiter, c) // one in flight must not hit the next session's query
 	s.settings.RecordUnqueried(c)
 	s.forgetExportedSnapshots()
 	// if the commands that apply the session's settings were never sent, c.Settings does not match
 	// the server
-	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || c.Unfit || s.pendingSettings != nil || c.Statements.Own != nil || c.Statements.Placeholder != ""
-	s.pendingSettings = nil
+	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || c.Unfit || s.out.Pending != nil || c.Statements.Own != nil || c.Statements.Placeholder != ""
+	s.out.Pending = nil
 	s.front.Out.Detach(c)
 	frontend.ReleaseBuffer(s.loop, c.In.Detach())
 	if mustDiscard {
@@ -260,7 +263,7 @@ func (s *session) releaseConn() {
 // Even an idle backend can be slow to exit, because it drops its temporary tables first.
 func (s *session) discardConn() {
 	c, g, cancelAfter := s.held.Conn, s.held.Group, s.abandonedCancelDelay()
-	s.held.Conn, s.held.Group, s.pendingSettings = nil, nil, nil
+	s.held.Conn, s.held.Group, s.out.Pending = nil, nil, nil
 	s.clearUnclassifiedStatements()
 	s.forgetExportedSnapshots()
 	s.front.Out.Detach(c)
@@ -272,19 +275,8 @@ func (s *session) discardConn() {
 // notifications and notices to the client, and calls handleIdleConnLoss if the connection has
 // closed.
 func (s *session) handleIdleServerInput() error {
-	s.req.Reset()
-	var err error
-	for err == nil && (s.held.Conn.Net.Readable() || s.req.ServerBytesLeft > 0) { // a partly forwarded message must be completed first
-		if !s.held.Conn.Net.Readable() {
-			if err = s.awaitIO(); err != nil {
-				return err
-			}
-		}
-		if err = s.readServer(); err == nil {
-			err = s.flushToClient()
-		}
-	}
-	var lost *connLostError
+	err := s.relay.ForwardIdleInput()
+	var lost *relay.ConnLostError
 	if !errors.As(err, &lost) {
 		return err
 	}
@@ -297,16 +289,16 @@ func (s *session) handleIdleServerInput() error {
 // handleIdleConnLoss discards a held connection that was lost between requests. It returns a FATAL
 // error if the session cannot continue. The loss of an open transaction is reported with the next
 // request.
-func (s *session) handleIdleConnLoss(lost *connLostError) error {
-	clientErr := newConnLossClientError(lost.cause, s.req.FatalErr)
+func (s *session) handleIdleConnLoss(lost *relay.ConnLostError) error {
+	clientErr := newConnLossClientError(lost.Cause, s.req.FatalErr)
 	if s.held.OnLeader && s.txn.IsOnServer() {
 		s.recordRead() // a transaction's reads on the leader are otherwise recorded when it ends
 	}
 	hadState := s.discardLostConn()
-	if err := s.flushToClient(); err != nil {
+	if err := s.relay.Flush(); err != nil {
 		return err
 	}
-	if lost.endsSession || hadState {
+	if lost.EndsSession || hadState {
 		clientErr.Severity = "FATAL"
 		return clientErr // the server ended the session on purpose, or session state was lost with the connection
 	}

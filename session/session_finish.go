@@ -3,6 +3,8 @@ package session
 import (
 	"errors"
 
+	"github.com/lsnproxy/lsnproxy/internal/outbound"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -29,7 +31,7 @@ func (s *session) finishBatch(b *request.Batch, err error) error {
 		}
 	}
 	if s.inTxnInStatementMode() {
-		if err := s.flushToClient(); err != nil {
+		if err := s.relay.Flush(); err != nil {
 			return err
 		}
 		return newTxnInStatementModeError()
@@ -57,7 +59,7 @@ func (s *session) finishBatch(b *request.Batch, err error) error {
 		s.reportAbortedTxn()
 		s.writeTokenAndReadyForQuery()
 	}
-	if err := s.flushToClient(); err != nil {
+	if err := s.relay.Flush(); err != nil {
 		return err
 	}
 	if s.held.Conn != nil {
@@ -81,8 +83,8 @@ func (s *session) updateTokenAndSettings() error {
 	if err := s.restoreStartupDefaults(); err != nil {
 		return err
 	}
-	if c.ReadyStatus == wire.InTx && s.checksMarkerInTxn() {
-		if err := s.detectDeallocateAll(s.queryBeforeBatch); err != nil {
+	if c.ReadyStatus == wire.InTx && s.out.ChecksMarkerInTxn() {
+		if err := s.detectDeallocateAll(s.relay.Internally); err != nil {
 			return err
 		}
 	}
@@ -96,10 +98,10 @@ func (s *session) updateTokenAndSettings() error {
 // not be applied. It returns false if the client's response was already complete, so that the batch
 // can finish normally.
 func (s *session) handleConnFailure(err error) (done bool, _ error) {
-	lost, isLost := errors.AsType[*connLostError](err)
-	syncErr, isSyncErr := errors.AsType[*settingsSyncError](err)
+	lost, isLost := errors.AsType[*relay.ConnLostError](err)
+	syncErr, isSyncErr := errors.AsType[*relay.SettingsSyncError](err)
 	switch {
-	case isLost && errors.Is(lost.cause, errCommitUnconfirmed):
+	case isLost && errors.Is(lost.Cause, relay.ErrCommitUnconfirmed):
 		return true, s.handleConnLossDuringBatch(lost)
 	case isLost && s.req.ReadyStatus == wire.Idle && s.held.Pins == route.PinNone && !s.req.MayChangeSettings():
 		s.handleConnLossInFollowUpQuery() // the client's response is complete; only a query that the proxy had appended was lost
@@ -157,7 +159,7 @@ func (s *session) updateToken() error {
 	at := c.LSN
 	if !c.LsnQueued {
 		var err error
-		if at, err = s.queryLSN(oidInsertLSN); err != nil {
+		if at, err = s.relay.LSN(outbound.InsertLSN); err != nil {
 			return err
 		}
 	}
@@ -186,7 +188,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	if s.held.Unresolved != nil || s.req.HasUnresolved() {
 		s.saveUnclassifiedStatements()
 	}
-	if s.sentinelPending && !s.txn.IsOnServer() {
+	if s.out.MarkerPending && !s.txn.IsOnServer() {
 		if err := s.detectDeallocateAll(s.queryAfterBatch); err != nil || s.held.Conn == nil {
 			return err
 		}

@@ -1,6 +1,10 @@
 package session
 
-import "github.com/lsnproxy/lsnproxy/internal/request"
+import (
+	"github.com/lsnproxy/lsnproxy/internal/request"
+	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
 
 // host is a session as the packages below it see it. It implements the interface Session of each.
 type host session
@@ -15,3 +19,38 @@ func (h *host) EndsBatchBefore(b *request.Batch, typ byte, size int) bool {
 
 func (h *host) IsTxnForFollower() bool      { return (*session)(h).isTxnForFollower() }
 func (h *host) MustWaitForLeaderConn() bool { return (*session)(h).mustWaitForLeaderConn() }
+
+func (h *host) IsReadOnly() bool      { return h.readOnly }
+func (h *host) IsTerminated() bool    { return h.terminated }
+func (h *host) VerifiesCommits() bool { return h.srv.options().SyncCommits }
+func (h *host) MaxStatements() int    { return h.srv.options().Statements }
+
+func (h *host) MayContinueOnLeader() bool              { return (*session)(h).mayContinueOnLeader() }
+func (h *host) AwaitStandbys() error                   { return (*session)(h).awaitStandbyConfirmation() }
+func (h *host) CheckHangUp() (topology.Instant, error) { return (*session)(h).checkClientDisconnect() }
+func (h *host) ServerEndedSession(e *wire.Error) bool  { return (*session)(h).serverEndedSession(e) }
+func (h *host) MayForwardReady() bool                  { return (*session)(h).canForwardReadyForQuery() }
+func (h *host) Variable(name string) string            { return (*session)(h).variableValue(name) }
+func (h *host) CoverCommits() error                    { return (*session)(h).coverCommitsOfBatch() }
+func (h *host) RecordExportedSnapshots(row []byte)     { (*session)(h).recordExportedSnapshots(row) }
+
+// BeforeOutput records a commit that the output tells the client of.
+func (h *host) BeforeOutput() {
+	(*session)(h).recordReportedCommit()
+	h.token.DelayAck()
+}
+
+func (h *host) RecordNotification() {
+	if h.held.OnLeader {
+		h.token.RecordNotification(h.held.Conn.Node)
+	}
+}
+
+func (h *host) RecordRejectedSetting(e *wire.Error) {
+	h.srv.rejectedSettings.Record(h.held.Conn, e, h.srv.board.View().Nodes[h.held.Conn.Node].Address, h.srv.log)
+}
+
+func (h *host) FinishAnsweredSteps() {
+	(*session)(h).finishSteps()
+	h.requestStart = h.loop.Clock() // the time so far belongs to those statements
+}

@@ -4,36 +4,33 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
+	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/reuse"
-	"github.com/lsnproxy/lsnproxy/internal/setting"
 )
 
 // requestState holds the state that only an active session needs. The session takes one from its
 // loop's free list at the first byte of a request, and returns it when the client is idle outside a
 // transaction. Most clients are idle, and this halves their memory.
 type requestState struct {
-	reuse        reuse.Guard
-	front        frontend.Conn
-	serverOutBuf []byte
+	out   outbound.Queue
+	relay relay.Relay
+	reuse reuse.Guard
+	front frontend.Conn
 	requestTimes
-	shortcut  shortcutRead
-	plan      readplan.Plan // of the current read
-	cluster   clusterFacts  // for that plan
-	readQueue readQueue
-	reserved  reservedConn
-	req       request.Request
-	// commands that give the connection the session's settings, to be sent before the next batch
-	pendingSettings *setting.Change
-	settingsDenied  bool          // a server has denied the session's settings during this batch
-	mayWrite        bool          // the request may write, and has passed the check for paused writes
-	hasExported     bool          // the session has entries in its database's exportedSnapshots
-	txnStart        time.Duration // loop clock time at which the current transaction began
-	closeCause      error         // why the proxy closed the held connection
+	shortcut    shortcutRead
+	plan        readplan.Plan // of the current read
+	cluster     clusterFacts  // for that plan
+	readQueue   readQueue
+	reserved    reservedConn
+	req         request.Request
+	mayWrite    bool          // the request may write, and has passed the check for paused writes
+	hasExported bool          // the session has entries in its database's exportedSnapshots
+	txnStart    time.Duration // loop clock time at which the current transaction began
 
 	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
-	capture *capturedResponse // if not nil, the response is written here instead of to the client
 }
 
 // maxFreeRequestStates is the maximum length of a loop's free list of request states.
@@ -50,22 +47,35 @@ func (s *session) acquireRequestState() {
 	} else {
 		s.requestState = new(requestState)
 	}
-	s.connectRequestState()
+	s.connectClient()
 }
 
-// connectRequestState gives each part of the requestState the parts of the session that it works with.
-func (s *session) connectRequestState() {
+// connectClient gives the parts of the requestState that the shortcut uses the parts of the session that they work with.
+func (s *session) connectClient() {
 	s.front.Deps = frontend.Deps{Net: s.client, Loop: s.loop, Traffic: s.traffic, Statements: &s.statements, Waiter: &s.waiter}
 	if s.db == nil { // the client is logging in
+		s.reuse.Deps = reuse.Deps{}
 		return
 	}
 	s.reuse.Deps = reuse.Deps{
 		ID: s.id, DB: s.db.Database, CustomReads: &s.db.customReads, UsesCurrval: &s.user.usesCurrval,
 		Held: &s.held, Settings: &s.settings, Txn: &s.txn,
 	}
+}
+
+// connectRequestState is like connectClient, for all parts.
+func (s *session) connectRequestState() {
+	s.connectClient()
 	s.req.Deps = request.Deps{
 		Session: (*host)(s), Client: &s.front, Settings: &s.settings, Statements: &s.statements, Txn: &s.txn, Held: &s.held, Reuse: &s.reuse,
-		DB: s.db.Database, Loop: &s.loopState.requests, Database: s.connSpec.login.Database, Fingerprint: s.connSpec.fingerprint, PID: s.pid,
+		DB: s.reuse.DB, Loop: &s.loopState.requests, Database: s.connSpec.login.Database, Fingerprint: s.connSpec.fingerprint, PID: s.pid,
+	}
+	s.out.Deps = outbound.Deps{
+		Session: (*host)(s), Request: &s.req, Client: &s.front, Settings: &s.settings, Statements: &s.statements, Txn: &s.txn, Held: &s.held,
+		Reuse: &s.reuse, DB: s.reuse.DB, Rejected: &s.srv.rejectedSettings,
+	}
+	s.relay.Deps = relay.Deps{
+		Session: (*host)(s), Request: &s.req, Queue: &s.out, Client: &s.front, Settings: &s.settings, Statements: &s.statements, Txn: &s.txn, Held: &s.held,
 	}
 }
 
@@ -81,13 +91,15 @@ func (s *session) releaseRequestStateIfIdle() {
 	if !s.ended && (s.held.Conn != nil || s.txn.IsOpen() || s.settings.HasDeferred() || rs.hasPendingData()) {
 		return
 	}
-	*rs = requestState{front: frontend.Conn{Out: rs.front.Out.Emptied()}}
 	s.releaseRequestState()
 }
 
-// releaseRequestState returns the requestState, which must already be cleared, to the loop's free
-// list.
+// releaseRequestState returns the requestState to the loop's free list. The shortcut leaves nothing in it, unless it has
+// needed the other parts.
 func (s *session) releaseRequestState() {
+	if rs := s.requestState; rs.relay.Session != nil {
+		*rs = requestState{front: frontend.Conn{Out: rs.front.Out.Emptied()}}
+	}
 	if ls := s.loopState; len(ls.freeRequestStates) < maxFreeRequestStates {
 		ls.freeRequestStates = append(ls.freeRequestStates, s.requestState)
 	}
@@ -96,5 +108,5 @@ func (s *session) releaseRequestState() {
 
 // hasPendingData reports whether the request state holds buffered input, output or cursor rows.
 func (rs *requestState) hasPendingData() bool {
-	return rs.front.In.Attached() || rs.front.BytesToSkip > 0 || rs.serverOutBuf != nil || rs.front.Out.HasCopy() || len(rs.cursors) > 0
+	return rs.front.In.Attached() || rs.front.BytesToSkip > 0 || rs.out.HasBuffer() || rs.front.Out.HasCopy() || len(rs.cursors) > 0
 }

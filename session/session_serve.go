@@ -1,8 +1,8 @@
 package session
 
 import (
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
@@ -22,7 +22,7 @@ func (s *session) serveNextBatch() error {
 	}
 	s.req.Reset()
 	defer s.cleanUpAfterBatch()
-	s.req.SkipsBlockCheck = s.onShortcut() || s.capture != nil // a read on the shortcut has been checked, and may be running
+	s.req.SkipsBlockCheck = s.onShortcut() || s.relay.Capture != nil // a read on the shortcut has been checked, and may be running
 	if !s.onShortcut() {
 		s.reuse.CatalogID = s.db.Catalog().ID()
 	}
@@ -71,7 +71,7 @@ func (s *session) serveNextBatch() error {
 func (s *session) awaitResumeAndApplyConfig() error {
 	s.startRequestTimer()
 	err := s.waitIfPaused(s.connSpec.login.Database, s.held.Conn == nil && (!s.txn.IsOpen() || s.txn.IsDeferred()))
-	s.lastInputAt = s.loop.Clock()
+	s.relay.LastInputAt = s.loop.Clock()
 	if o := s.srv.options(); o != s.config && !s.txn.IsOpen() {
 		s.applyConfig(o)
 	}
@@ -157,7 +157,7 @@ func (s *session) dispatchBatch(b *request.Batch) error {
 	case s.held.Conn != nil:
 		return s.serveOnHeldConn(b)
 	case s.req.NeedsNoServer(b):
-		return s.respondWithoutServer()
+		return s.relay.RespondWithoutServer()
 	case s.txn.IsLost():
 		return s.runBatchAfterTxnConnLoss(b)
 	case b.Complete && s.mayRunOnFollower(b) && b.Class.Kind == route.BeginReadOnly:
@@ -179,27 +179,6 @@ func (s *session) onlyPreparesOrDescribes(b *request.Batch) bool {
 func (s *session) mayRunOnFollower(b *request.Batch) bool {
 	return !b.MixesProtocols && !s.settings.DefaultSerializable && !s.settings.WouldExceedLimit(&b.Class) && (sqltext.IsRead(b.Class.Kind) && (b.Class.Reads == "" || s.settings.HasAll(b.Class.Reads)) ||
 		b.Class.Kind == route.BeginReadOnly || b.Class.SetsOnAnyServer())
-}
-
-// respondWithoutServer responds to a batch that needs no server, such as a lone Sync or a Close of
-// statements.
-func (s *session) respondWithoutServer() error {
-	for i := range s.req.Steps {
-		st := &s.req.Steps[i]
-		st.Action = exchange.ActionRespond
-		if st.Type == wire.Sync {
-			s.req.ReadyStatus = s.txn.Status()
-		}
-	}
-	if s.req.ReadyStatus != 0 {
-		s.req.Steps = s.req.Steps[:len(s.req.Steps)-1]
-	}
-	s.front.In.Consume(s.req.BatchLen)
-	s.respondToProxyHandledMessages()
-	if s.req.ReadyStatus != 0 {
-		return s.sendReadyForQuery()
-	}
-	return s.flushToClient()
 }
 
 // errPinnedToFollower ends a session whose state turned out to exist only on a follower. There its
@@ -260,8 +239,8 @@ func (s *session) serveOnHeldConn(b *request.Batch) error {
 	}
 	if s.req.EndsWithProxySync && s.req.Failed && err == nil {
 		var done bool
-		if done, err = s.discardRestOfBatch(); done {
-			err = s.sendReadyForQuery()
+		if done, err = s.relay.DiscardRestOfBatch(); done {
+			err = s.relay.SendReadyForQuery()
 		}
 	}
 	return err
@@ -307,17 +286,17 @@ func (s *session) serveWrite(b *request.Batch) error {
 			}
 			err = s.runBatch(b, beginsTxn)
 		}
-		lost := beginsTxn && s.held.Conn != nil && s.req.ResponseHeld && isRecoverableConnLoss(err)
+		lost := beginsTxn && s.held.Conn != nil && s.req.ResponseHeld && relay.IsRecoverableConnLoss(err)
 		// resetting the connection failed because of another session's state, so this attempt does
 		// not count
-		if isSettingsSyncError(err) && s.req.ResetsConn {
+		if relay.IsSettingsSyncError(err) && s.req.ResetsConn {
 			attempt--
 		}
-		if !isSettingsSyncError(err) && !lost || s.waiter.Cancelled || attempt == maxLeaderAttempts {
+		if !relay.IsSettingsSyncError(err) && !lost || s.waiter.Cancelled || attempt == maxLeaderAttempts {
 			return s.finishBatch(b, err)
 		}
 		s.front.Out.Reset(s.held.Conn)
-		s.releaseServerWriteBuffer()
+		s.out.ReleaseBuffer()
 		s.discardConn()
 		s.req.ResetsConn = false
 		if s.req.ResponseHeld { // the batch had already been sent, directly after the commands that apply the settings

@@ -69,8 +69,7 @@ var (
 // requestTimes holds the timestamps, on the event loop's clock, that are used to enforce timeouts
 // and to list clients.
 type requestTimes struct {
-	heldSince   time.Duration // when the session acquired the held connection
-	lastInputAt time.Duration // when the proxy began to serve the request, or last forwarded more of its input
+	heldSince time.Duration // when the session acquired the held connection
 }
 
 // Sessions are checked for timeouts at one tenth of the shortest timeout, but the interval stays
@@ -138,8 +137,8 @@ func (s *Server) closeTimedOutSessions() time.Duration {
 func (s *session) enforceTimeouts(t Timeouts) {
 	now := s.loop.Clock()
 	switch {
-	case s.isBusy() && (s.closeCause == errQueryTimeout || s.closeCause == errTransactionTimeout):
-		if now-s.lastInputAt > timeoutErrorGrace { // the task is blocked in a write to the client
+	case s.isBusy() && (s.relay.CloseCause == errQueryTimeout || s.relay.CloseCause == errTransactionTimeout):
+		if now-s.relay.LastInputAt > timeoutErrorGrace { // the task is blocked in a write to the client
 			_ = s.client.Close()
 		}
 	case !s.isBusy() && s.idleSince == 0: // the session has just been handed over by the old proxy process, and has no idle time yet
@@ -147,7 +146,7 @@ func (s *session) enforceTimeouts(t Timeouts) {
 		// An error outside a savepoint stops a server's timer (AbortTransaction in access/transam/xact.c).
 		if !s.isBusy() || s.front.IsReading() {
 			s.endIdleSession(errTransactionTimeout)
-		} else if s.held.Conn != nil && s.closeCause == nil {
+		} else if s.held.Conn != nil && s.relay.CloseCause == nil {
 			s.abortRequest(errTransactionTimeout)
 		}
 	case !s.isBusy() || s.front.IsReading():
@@ -158,8 +157,8 @@ func (s *session) enforceTimeouts(t Timeouts) {
 		if limit, e := s.idleLimit(t); limit > 0 && now-since >= limit && !s.client.Readable() {
 			s.endIdleSession(e)
 		}
-	case t.Query > 0 && s.held.Conn != nil && s.servingRequest && !s.atBarrier && s.closeCause == nil:
-		if now-max(s.heldSince, s.lastInputAt) >= t.Query {
+	case t.Query > 0 && s.held.Conn != nil && s.servingRequest && !s.atBarrier && s.relay.CloseCause == nil:
+		if now-max(s.heldSince, s.relay.LastInputAt) >= t.Query {
 			s.srv.counters.QueryTimeouts.Add(1)
 			s.abortRequest(errQueryTimeout)
 		}
@@ -213,7 +212,7 @@ func (s *session) endIdleSession(e *wire.Error) {
 func (s *session) abortRequest(e *wire.Error) {
 	s.logTimeout(e)
 	s.terminated, s.waiter.Cancelled = true, true
-	s.lastInputAt = s.loop.Clock() // starts the grace period in which the client can read the error
+	s.relay.LastInputAt = s.loop.Clock() // starts the grace period in which the client can read the error
 	s.cancelInBackground(s.held.Conn)
 	s.interruptConn(e)
 }

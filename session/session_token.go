@@ -23,7 +23,7 @@ func (s *session) reportLostWrite(err error) error {
 	}
 	e.Severity = "WARNING"
 	s.front.Out.AppendMessage(s.held.Conn, e.AppendNotice)
-	return s.flushToClient() // send the warning now, because output that is still buffered is dropped if the read is retried
+	return s.relay.Flush() // send the warning now, because output that is still buffered is dropped if the read is retried
 }
 
 // tokenSession implements token.Session.

@@ -5,10 +5,8 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
-	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/request"
-	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -21,23 +19,6 @@ func (s *session) settingsToQueryAfter(b *request.Batch) []string {
 		return nil
 	}
 	return s.settingsNeedingQuery(route.Union(s.settings.Dirty, sets))
-}
-
-// queueSettingsQuery queues a query for the values of the named settings. The argument set is true
-// if those settings are known to have been set.
-func (s *session) queueSettingsQuery(names []string, set bool) {
-	var reset []string
-	if s.req.HasExecute {
-		reset = s.settings.CustomResetBy(&s.req.Class)
-	}
-	sql := setting.ValuesQuery(names, set, reset...)
-	// A follower would reject a default isolation level of serializable. With BEGIN, an error would leave the
-	// transaction open.
-	if !s.held.OnLeader {
-		sql = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; " + sql
-	}
-	s.req.Query(sql, exchange.Step{Purpose: exchange.PurposeReadSettings, Result: exchange.ResultSettings})
-	s.req.MarkQueued()
 }
 
 // refreshSettings updates the session's settings after a batch, querying the server if necessary.
@@ -85,9 +66,9 @@ func (s *session) refreshSettings() error {
 			s.settings.Dirty = ""
 			return nil
 		}
-		s.ensureServerWriteBuffer()
-		s.queueSettingsQuery(names, false)
-		if err := s.awaitInternalResponses(); err != nil {
+		s.out.EnsureBuffer()
+		s.out.SettingsQuery(names, false)
+		if err := s.relay.Await(); err != nil {
 			return err
 		}
 	}

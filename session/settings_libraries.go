@@ -18,5 +18,5 @@ func (s *session) loadExtensionLibraries() error {
 		return nil
 	}
 	s.held.Conn.LibrariesOf = catalog.ID()
-	return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.req.ExtendedQuery(loadLibrariesQuery) }) })
+	return s.relay.Internally(func() error { return s.relay.IgnoringErrors(func() { s.req.ExtendedQuery(loadLibrariesQuery) }) })
 }

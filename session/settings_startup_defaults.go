@@ -53,7 +53,7 @@ func (s *session) restoreStartupDefaults() error {
 	if !s.held.OnLeader {
 		s.txn.Record().RecordAfterBatch(commands) // a repeated reset gives the other connection's default
 	}
-	_, err := s.queryTxnStatus(func() {
+	_, err := s.relay.TxnStatus(func() {
 		s.req.ForwardParams = true
 		for _, sql := range commands {
 			s.req.ExtendedQuery(sql)
@@ -65,9 +65,9 @@ func (s *session) restoreStartupDefaults() error {
 // querySettingsAtDefault asks the server which of the named settings currently have the connection's
 // default value, and returns their names.
 func (s *session) querySettingsAtDefault(names []string) (reset []string, err error) {
-	err = s.queryBeforeBatch(func() error {
+	err = s.relay.Internally(func() error {
 		s.req.ForwardParams = true // an error undoes the transaction's settings
-		list, err := s.queryValue(setting.AtDefaultQuery(names))
+		list, err := s.relay.Value(setting.AtDefaultQuery(names))
 		reset = strings.Fields(list)
 		return err
 	})

@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/stats"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -54,7 +55,7 @@ func fillStat(st *Stat, c *stats.Loop) {
 	st.ReadsBy, st.Reads, st.Writes = c.ReadsByReason()
 	st.Fallbacks, st.StaleAllowed = c.FallbacksByReason()
 	st.Replays = make(map[string]uint64)
-	for _, code := range followerRefusalCodes {
+	for _, code := range relay.FollowerRefusalCodes {
 		st.Replays[code] = c.Replays[code]
 	}
 	st.Shortcuts = c.ShortcutReads

@@ -52,7 +52,7 @@ func (s *Server) Lately() []Traffic {
 func (s *session) countLogin() {
 	s.traffic = s.loopState.counts.TrafficFor(s.connSpec.login.Database)
 	s.traffic.Logins++
-	s.connectRequestState()
+	s.connectClient()
 }
 
 // startRequestTimer records the start of a request and, outside a transaction, the start of a

@@ -28,7 +28,7 @@ func (s *session) serveWithoutWaitingForPool(b *request.Batch, toLeader bool) er
 	err := s.beginTxnOnServer(b, toLeader)
 	s.readQueue = readQueue{}
 	if errors.Is(err, pool.ErrAlternative) {
-		return s.respondWithoutServer()
+		return s.relay.RespondWithoutServer()
 	} else if err != nil {
 		return err
 	}

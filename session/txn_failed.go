@@ -42,8 +42,8 @@ func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err
 // about multiple statements counts only if the client also sent the string in a Parse.
 func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 	query := s.req.Steps[0].Type == wire.Query
-	err = s.queryBeforeBatch(func() error {
-		err := s.queryIgnoringErrors(func() { s.req.ParseAsScratch(append(text, 0, 0, 0)) })
+	err = s.relay.Internally(func() error {
+		err := s.relay.IgnoringErrors(func() { s.req.ParseAsScratch(append(text, 0, 0, 0)) })
 		ok = s.req.ErrorResponse == nil || query && string(wire.Field(s.req.ErrorResponse, 'R')) == "exec_parse_message"
 		return err
 	})
@@ -79,7 +79,7 @@ func (s *session) setUpConnInFailedTxn() error {
 	err = s.prepareStatementsReferencedInSQL()
 	if c := &s.req.Class; err == nil && reuse.MayUseSequences(c) {
 		for _, sql := range s.reuse.TakeOverSequenceState(c) {
-			_, err = s.queryTxnStatus(func() { s.queueQuery(sql) })
+			_, err = s.relay.TxnStatus(func() { s.out.Query(sql) })
 		}
 	}
 	if err == nil {
@@ -94,7 +94,7 @@ func (s *session) setUpConnInFailedTxn() error {
 // recoverFailedTxn runs the given ROLLBACK TO SAVEPOINT or ROLLBACK AND CHAIN command to make a
 // failed transaction usable again. The resulting parameter changes are reported to the client.
 func (s *session) recoverFailedTxn(text string) error {
-	status, err := s.queryTxnStatus(func() {
+	status, err := s.relay.TxnStatus(func() {
 		s.req.ForwardParams = true
 		s.req.ExtendedQuery(text)
 	})
@@ -173,13 +173,6 @@ func (s *session) hasStateBeyondTxn() bool {
 	return s.held.Pins != route.PinNone || s.settings.InTxn == clientsettings.Committed
 }
 
-// newAbortedTxnError returns the client's error for the ErrorResponse to an internal query in its transaction.
-func newAbortedTxnError(response []byte) *wire.Error {
-	e := wire.DecodeError(response)
-	e.Detail, e.Hint = "A query that the proxy ran in this transaction has failed, and has aborted the transaction.", ""
-	return e
-}
-
 var errCommitAfterAbort = &wire.Error{
 	Code: sqlstate.InFailedTransaction, Message: "cannot commit, because a query that the proxy ran in this transaction has failed",
 }
@@ -192,11 +185,11 @@ func (s *session) forceTxnFailure() {
 		return
 	}
 	var status byte
-	err := s.runInternalQueries(func() error {
-		s.ensureServerWriteBuffer()
+	err := s.relay.Silently(func() error {
+		s.out.EnsureBuffer()
 		// Describing a missing statement fails without side effects.
 		s.req.DescribeStatement(prepared.MissingName, exchange.Step{})
-		err := s.sendSyncAndWait()
+		err := s.relay.SyncAndAwait()
 		status = s.req.InternalStatus
 		return err
 	})

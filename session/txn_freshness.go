@@ -210,8 +210,8 @@ func (s *session) hasPerStatementSnapshots() (bool, error) {
 		return perStatement, nil
 	}
 	var level string
-	err := s.queryBeforeBatch(func() (err error) {
-		level, err = s.queryValue("SHOW transaction_isolation")
+	err := s.relay.Internally(func() (err error) {
+		level, err = s.relay.Value("SHOW transaction_isolation")
 		return err
 	})
 	if record.TookSnapshot() { // until then, the level can change

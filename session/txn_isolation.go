@@ -101,11 +101,11 @@ func (s *session) queryDefaultIsolation() (level string) {
 		return ""
 	}
 	s.setServerConn(conn, group, s.recordLeaderEpoch(leader))
-	err = s.runInternalQueries(func() error {
+	err = s.relay.Silently(func() error {
 		if err := s.syncSettings(&request.Batch{}); err != nil {
 			return err
 		}
-		level, err = s.queryValue("SHOW " + defaultIsolationSetting)
+		level, err = s.relay.Value("SHOW " + defaultIsolationSetting)
 		return err
 	})
 	if err != nil || !txn.IsIsolationLevel(level) {
@@ -168,7 +168,7 @@ func (s *session) serveReadOnlyBegin(b *request.Batch) error {
 		return nil
 	}
 	return s.queryAfterResponse(func() error {
-		_, err := s.queryValue(sql)
+		_, err := s.relay.Value(sql)
 		return err
 	})
 }

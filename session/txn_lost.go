@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
@@ -34,7 +35,7 @@ func (s *session) runBatchAfterTxnConnLoss(b *request.Batch) error {
 		}
 	}
 	for deadline, rejections := wait.After(s.srv.options().LeaderWait), 0; s.txn.IsLost(); {
-		if err := s.recreateFailedTxn(b); isSettingsSyncError(err) {
+		if err := s.recreateFailedTxn(b); relay.IsSettingsSyncError(err) {
 			rejections++
 		} else if err != nil {
 			return err
@@ -51,7 +52,7 @@ func (s *session) endLostTxn(b *request.Batch) error {
 	s.req.InvalidateCatalogAfterDDL()
 	s.txn.End()
 	s.settings.DeferMessages(s.revertReportedParams())
-	return s.respondToTxnControl(b, "ROLLBACK")
+	return s.relay.RespondToTxnControl(b, "ROLLBACK")
 }
 
 // recreateFailedTxn begins a transaction on the leader and makes it fail. If the new connection is
@@ -83,21 +84,21 @@ func (s *session) recreateFailedTxn(b *request.Batch) error {
 // argument err is the result of applying the session's settings to that connection.
 func (s *session) beginAndFailTxn(err error) error {
 	if err == nil {
-		err = s.runInternalQueries(func() error {
-			if s.pendingSettings != nil { // apply the session's settings now, because that is not possible in a failed transaction
-				s.ensureServerWriteBuffer()
-				s.queuePendingSettings(false)
+		err = s.relay.Silently(func() error {
+			if s.out.Pending != nil { // apply the session's settings now, because that is not possible in a failed transaction
+				s.out.EnsureBuffer()
+				s.out.PendingSettings(false)
 			}
-			_, err := s.queryValue("BEGIN")
+			_, err := s.relay.Value("BEGIN")
 			return err
 		})
 	}
 	if err != nil {
 		s.discardConn()
 		switch {
-		case isRecoverableConnLoss(err):
+		case relay.IsRecoverableConnLoss(err):
 			return nil
-		case isSettingsSyncError(err):
+		case relay.IsSettingsSyncError(err):
 			return err
 		}
 		return &errTxnAborted
@@ -110,8 +111,8 @@ func (s *session) beginAndFailTxn(err error) error {
 // rollBackFailedFollowerTxn rolls back a failed transaction on a follower and marks it as lost, so
 // that it is recreated on the leader.
 func (s *session) rollBackFailedFollowerTxn() {
-	err := s.runInternalQueries(func() error {
-		_, err := s.queryValue("ROLLBACK")
+	err := s.relay.Silently(func() error {
+		_, err := s.relay.Value("ROLLBACK")
 		return err
 	})
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -127,8 +128,8 @@ func (s *session) canContinueElsewhere() (bool, error) {
 		return false, err
 	}
 	var cursors string
-	err := s.queryBeforeBatch(func() (err error) {
-		cursors, err = s.queryValue(buildOpenCursorsQuery(restorable))
+	err := s.relay.Internally(func() (err error) {
+		cursors, err = s.relay.Value(buildOpenCursorsQuery(restorable))
 		return err
 	})
 	return cursors == "0" && err == nil, err
@@ -181,7 +182,7 @@ func (s *session) rollBackOnServer() bool {
 	if s.held.Conn == nil {
 		return false
 	}
-	if state, err := s.queryTxnStatus(func() { s.req.Query("ROLLBACK", exchange.Step{}) }); err != nil || state != wire.Idle {
+	if state, err := s.relay.TxnStatus(func() { s.req.Query("ROLLBACK", exchange.Step{}) }); err != nil || state != wire.Idle {
 		s.discardConn()
 		return false
 	}
@@ -208,11 +209,11 @@ func (s *session) beginTxnOnLeader(b *request.Batch) error {
 		if err == nil {
 			return nil
 		}
-		if isSettingsSyncError(err) && s.req.ResetsConn { // another session's state caused the failure, so this attempt does not count
+		if relay.IsSettingsSyncError(err) && s.req.ResetsConn { // another session's state caused the failure, so this attempt does not count
 			attempt--
 		}
 		s.discardConnAfterFailedBegin()
-		if (isSettingsSyncError(err) || isRecoverableConnLoss(err)) && !s.waiter.Cancelled && attempt < maxLeaderAttempts {
+		if (relay.IsSettingsSyncError(err) || relay.IsRecoverableConnLoss(err)) && !s.waiter.Cancelled && attempt < maxLeaderAttempts {
 			continue
 		}
 		return s.clientErrorForFailedBegin(err)
@@ -221,12 +222,12 @@ func (s *session) beginTxnOnLeader(b *request.Batch) error {
 
 // clientErrorForFailedBegin returns the error for the client after the last attempt to recreate its transaction.
 func (s *session) clientErrorForFailedBegin(err error) error {
-	if syncErr, ok := errors.AsType[*settingsSyncError](err); ok {
-		return syncErr.cause
+	if syncErr, ok := errors.AsType[*relay.SettingsSyncError](err); ok {
+		return syncErr.Cause
 	}
-	if lost, ok := errors.AsType[*connLostError](err); ok {
-		clientErr := newConnLossClientError(lost.cause, s.req.FatalErr)
-		if lost.endsSession {
+	if lost, ok := errors.AsType[*relay.ConnLostError](err); ok {
+		clientErr := newConnLossClientError(lost.Cause, s.req.FatalErr)
+		if lost.EndsSession {
 			clientErr.Severity = "FATAL"
 		}
 		return clientErr
@@ -239,7 +240,7 @@ func (s *session) clientErrorForFailedBegin(err error) error {
 func (s *session) discardConnAfterFailedBegin() {
 	if s.held.Conn != nil {
 		s.front.Out.Reset(s.held.Conn)
-		s.releaseServerWriteBuffer()
+		s.out.ReleaseBuffer()
 		s.discardConn()
 	}
 	s.txn.StartMove()

@@ -52,7 +52,7 @@ func (s *session) deferBegin(b *request.Batch) (bool, error) {
 		return false, nil
 	}
 	s.txn.Defer(txn.Modes{ReadOnly: readOnly, Isolation: control.Isolation}, s.policy.Current, !optimistic)
-	return true, s.respondToTxnControl(b, control.Tag)
+	return true, s.relay.RespondToTxnControl(b, control.Tag)
 }
 
 // serveBatchInDeferredTxn serves a batch of a transaction that has not begun on any server yet. If the
@@ -60,10 +60,10 @@ func (s *session) deferBegin(b *request.Batch) (bool, error) {
 // the caller runs the batch.
 func (s *session) serveBatchInDeferredTxn(b *request.Batch) (served bool, err error) {
 	if tag := s.req.ApplyTxnControl(b); tag != "" {
-		return true, s.respondToTxnControl(b, tag)
+		return true, s.relay.RespondToTxnControl(b, tag)
 	}
 	if s.req.NeedsNoServer(b) {
-		return true, s.respondWithoutServer()
+		return true, s.relay.RespondWithoutServer()
 	}
 	toLeader, conflicted := s.txn.MayWriteLater() || s.txn.Status() == wire.Failed, false
 	if s.mayReadOutsideTxn(b) {

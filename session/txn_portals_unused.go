@@ -10,12 +10,12 @@ func (s *session) closePortals(portals ...*txn.Portal) error {
 	if len(portals) == 0 {
 		return nil
 	}
-	return s.queryBeforeBatch(func() error {
-		s.ensureServerWriteBuffer()
+	return s.relay.Internally(func() error {
+		s.out.EnsureBuffer()
 		for _, p := range portals {
 			s.txn.Record().ClosePortal(p.Name())
 			s.req.ClosePortal(p.Name(), exchange.Step{})
 		}
-		return s.sendSyncAndWait()
+		return s.relay.SyncAndAwait()
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -23,7 +24,7 @@ func (s *session) replayTxn(b *request.Batch) error {
 		case s.waiter.Cancelled:
 			return errCancelled
 		default:
-			return &connLostError{cause: errors.New("could not recreate the transaction")}
+			return &relay.ConnLostError{Cause: errors.New("could not recreate the transaction")}
 		}
 	}
 	record.Replayed()
@@ -34,9 +35,9 @@ func (s *session) replayTxn(b *request.Batch) error {
 func (s *session) runReplayStep(step *txn.Step) error {
 	queue := func() { s.queueReplayStep(step) }
 	if step.Kind == txn.TryInPortal || step.Kind == txn.EmptyPortal {
-		return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(queue) })
+		return s.relay.Internally(func() error { return s.relay.IgnoringErrors(queue) })
 	}
-	status, err := s.queryTxnStatus(queue)
+	status, err := s.relay.TxnStatus(queue)
 	s.txn.ServerReported(status)
 	return err
 }
@@ -44,10 +45,10 @@ func (s *session) runReplayStep(step *txn.Step) error {
 func (s *session) queueReplayStep(step *txn.Step) {
 	s.req.RepeatsStatement = true
 	for _, sql := range s.reuse.ClearSequenceStateBeforeTxn() {
-		s.queueQuery(sql)
+		s.out.Query(sql)
 	}
 	if step.Kind == txn.RunSQL {
-		s.queueQuery(step.SQL)
+		s.out.Query(step.SQL)
 	} else {
 		stmt, bind := step.Portal.Bound()
 		name, body := step.Portal.Name(), stmt.ParseBody(s.held.Conn.DatabaseOID)

@@ -33,7 +33,7 @@ func (s *session) warnIfStartTimeChanged(b *request.Batch) error {
 	}
 	s.txn.Record().RecordStartTimeWarning()
 	s.front.Out.AppendMessage(s.held.Conn, warningStartTimeChanged.AppendNotice)
-	return s.flushToClient()
+	return s.relay.Flush()
 }
 
 // waitToKeepStartTime returns how long the batch should wait for its follower for the sake of now(), instead of moving.

@@ -35,9 +35,9 @@ func (s *session) rejectSequenceOrUnloggedRead(class *route.Class, text string) 
 		return err
 	}
 	var locked string
-	err := s.queryBeforeBatch(func() (err error) {
-		if err = s.queryIgnoringErrors(func() { s.req.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
-			locked, err = s.queryValue(lockedSequencesQuery)
+	err := s.relay.Internally(func() (err error) {
+		if err = s.relay.IgnoringErrors(func() { s.req.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
+			locked, err = s.relay.Value(lockedSequencesQuery)
 		}
 		return err
 	})

@@ -3,19 +3,8 @@ package session
 import (
 	"errors"
 
-	"github.com/lsnproxy/lsnproxy/wire"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 )
-
-// writeVariableRow adds the row of a SHOW to the output.
-func (s *session) writeVariableRow(name string) error {
-	if name == "token" {
-		if err := s.coverCommitsOfBatch(); err != nil {
-			return err
-		}
-	}
-	s.front.Out.AppendMessage(s.held.Conn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
-	return nil
-}
 
 var errNoCommitLSN = errors.New("could not determine the WAL position of the last write")
 
@@ -27,7 +16,7 @@ func (s *session) coverCommitsOfBatch() error {
 		s.token.ResolveDespiteCancel()
 	}
 	if s.token.Memory.HasPendingWrite() {
-		return &connLostError{cause: errNoCommitLSN}
+		return &relay.ConnLostError{Cause: errNoCommitLSN}
 	}
 	return nil
 }

@@ -2,10 +2,10 @@ package session
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/standbycheck"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
@@ -27,44 +27,27 @@ import (
 // In both cases the proxy gives up the connection, because the server may already be running the
 // next statement of the batch.
 
-// errCommitUnconfirmed is the cause of a connection loss when the proxy gave up the connection
-// because a commit may be missing on the synchronous standbys.
-var errCommitUnconfirmed = errors.New("no synchronous standby confirmed the commit")
-
-// unconfirmedCommitError is the client's error for errCommitUnconfirmed.
+// unconfirmedCommitError is the client's error for ErrCommitUnconfirmed.
 var unconfirmedCommitError = wire.Error{
 	Code: sqlstate.TransactionResolutionUnknown, Message: "the synchronous standbys have not confirmed the commit: outcome unknown",
 	Detail: "The transaction may be committed and visible on the leader, but a failover can still lose it.",
 	Hint:   "When the standbys are back or the failover has finished, check whether the change was committed before you retry it.",
 }
 
-// isSyncWaitWarning reports whether a NoticeResponse says that the server has stopped waiting for
-// the synchronous standbys (SyncRepWaitForLSN in replication/syncrep.c).
-func isSyncWaitWarning(msg []byte) bool {
-	return string(wire.Field(msg, 'R')) == "SyncRepWaitForLSN" && string(wire.Field(msg, 'V')) == "WARNING"
-}
-
-// mustVerifyCommits reports whether the absence of a warning is not enough to show that the
-// synchronous standbys have the commits of the running batch.
-func (s *session) mustVerifyCommits() bool {
-	c := &s.req.Cycle
-	return c.MayCommit && (s.waiter.Cancelled || c.VerifyCommits || s.req.MaySuppressWarnings) && s.srv.options().SyncCommits
-}
-
 // awaitStandbyConfirmation waits until the synchronous standbys have all WAL that the leader has
-// flushed so far. It returns a connLostError if that cannot be shown in time.
+// flushed so far. It returns a ConnLostError if that cannot be shown in time.
 func (s *session) awaitStandbyConfirmation() error {
 	start := topology.Now()
 	check := s.srv.standbyChecker.Request(s.held.Conn.Node, s.waiter.Waker().Wake)
 	defer check.Withdraw()
 	for !check.Confirmed() {
 		deadline := start + topology.Instant(standbycheck.WaitLimit(s.waiter.Cancelled, s.srv.options().LeaderWait))
-		if s.closeCause != nil || wait.HasPassed(deadline) || s.waiter.Park(deadline)&reactor.Closed != 0 {
-			return &connLostError{cause: errCommitUnconfirmed, endsSession: s.terminated}
+		if s.relay.CloseCause != nil || wait.HasPassed(deadline) || s.waiter.Park(deadline)&reactor.Closed != 0 {
+			return &relay.ConnLostError{Cause: relay.ErrCommitUnconfirmed, EndsSession: s.terminated}
 		}
 	}
 	if !s.mayContinueOnLeader() {
-		return &connLostError{cause: errLeaderChanged}
+		return &relay.ConnLostError{Cause: errLeaderChanged}
 	}
 	return nil
 }
