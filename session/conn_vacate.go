@@ -1,9 +1,9 @@
 package session
 
 import (
-	"encoding/hex"
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -31,7 +31,7 @@ func (s *session) vacateDatabases(b *request.Batch) error {
 		}
 	}
 	for _, class := range statements {
-		if refused, err := s.lacksDatabasePrivilege(class.Empties, class.Copies); err != nil {
+		if refused, err := connsetup.LacksDatabasePrivilege(&s.relay, class.Empties, class.Copies); err != nil {
 			return err
 		} else if refused {
 			continue
@@ -42,35 +42,4 @@ func (s *session) vacateDatabases(b *request.Batch) error {
 		}
 	}
 	return nil
-}
-
-// lacksDatabasePrivilege asks the server whether the session cannot drop or copy a database. It reports false
-// if the role may not read pg_database or pg_roles.
-func (s *session) lacksDatabasePrivilege(name string, copies bool) (bool, error) {
-	var allowed string
-	err := s.relay.Internally(func() error {
-		readable, err := s.relay.Value(mayReadDatabasesQuery) // an error would abort the client's transaction
-		if err == nil && readable == "t" {
-			allowed, err = s.relay.Value(buildDatabasePrivilegeQuery(name, copies))
-		}
-		return err
-	})
-	return allowed == "n", err
-}
-
-const mayReadDatabasesQuery = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_database', 'SELECT')" +
-	" AND pg_catalog.has_table_privilege('pg_catalog.pg_roles', 'SELECT')"
-
-// buildDatabasePrivilegeQuery returns a query for y or n: whether the session can switch to the owner of the
-// database or to a superuser, or copies the database and it is a template. It compares bytes, because the names
-// of databases have no fixed encoding and a conversion could fail.
-func buildDatabasePrivilegeQuery(name string, copies bool) string {
-	allowed := "pg_catalog.pg_has_role(SESSION_USER, datdba, 'MEMBER')" +
-		" OR EXISTS (SELECT FROM pg_catalog.pg_roles r WHERE r.rolsuper AND pg_catalog.pg_has_role(SESSION_USER, r.oid, 'MEMBER'))"
-	if copies {
-		allowed += " OR datistemplate"
-	}
-	return "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_database WHERE (" + allowed + ") AND " +
-		`pg_catalog.Replace(datname, E'\\', E'\\\\')::pg_catalog.bytea OPERATOR(pg_catalog.=) ` +
-		"pg_catalog.decode('" + hex.EncodeToString([]byte(name)) + "', 'hex')) THEN 'y' ELSE 'n' END"
 }

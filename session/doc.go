@@ -66,7 +66,7 @@
 //     falls back as the policy says.
 //  3. acquireConnForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
 //     follower may have restarted since it was sampled.
-//  4. syncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
+//  4. SyncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
 //  5. runBatch prepares the statements that the connection lacks and queues the messages. Run sends them and
 //     forwards the response, which it holds back until the first row.
 //  6. If the follower refuses the read or the connection is lost while the response is held back,
@@ -82,7 +82,7 @@
 //  1. dispatchBatch calls serveWrite for a batch that no follower may run. Later batches of the same transaction go
 //     through serveOnHeldConn.
 //  2. acquireLeaderConnForBatch waits until the leader shows what the session has read on followers (AwaitLeader).
-//     It then acquires a connection under the write lease (acquireLeaderConn) and calls syncSettings.
+//     It then acquires a connection under the write lease (acquireLeaderConn) and calls SyncSettings.
 //  3. runBatch sends the batch. If the batch is known to commit and the token is delivered inline,
 //     queueFollowUpQueries appends a call for the leader's insert LSN.
 //  4. finishBatch calls updateToken, which makes that LSN the session's token. If the LSN is not fetched,

@@ -1,8 +1,6 @@
 package session
 
 import (
-	"errors"
-
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -37,11 +35,4 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error) error {
 		return errInputAfterFailedBegin
 	}
 	return s.relay.SendReadyForQuery()
-}
-
-// asNonFatalError returns err as an error message for the client, and reports whether the session
-// can continue after that error.
-func asNonFatalError(err error) (*wire.Error, bool) {
-	e, ok := errors.AsType[*wire.Error](err)
-	return e, ok && e.Severity != "FATAL"
 }

@@ -30,10 +30,10 @@ func queriesOnClientConnections() []string {
 		strings.Replace(change.Reset, "RESET ALL; ", "", 1), // which would remove the shadows from the path
 		strings.Replace(greeting.buildSettingsTrial(names, values), "; RESET ALL", "", 1),
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false, "app.text"), setting.AtDefaultQuery(names),
-		setting.SetLocalQuery(" app.text=c3a9 role=6e6f6e65"), string(bytes.TrimRight(withoutRows([]byte("SELECT 1;\x00"), true), "\x00")),
-		held.CheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
-		buildOpenCursorsQuery([]string{"c"}), cancel.PrivilegeQuery("tenant"), held.UsableSchemaQuery("11 2200"), outbound.parseSettingsQuery,
-		greeting.readOnlySourceQuery, mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),
+		setting.SetLocalQuery(" app.text=c3a9 role=6e6f6e65"), string(bytes.TrimRight(txnsetup.withoutRows([]byte("SELECT 1;\x00"), true), "\x00")),
+		held.CheckQuery, connsetup.countMarkerQuery, connsetup.statementNamesQuery, connsetup.loadLibrariesQuery, txnsetup.lockedSequencesQuery,
+		txnsetup.buildOpenCursorsQuery([]string{"c"}), cancel.PrivilegeQuery("tenant"), held.UsableSchemaQuery("11 2200"), outbound.parseSettingsQuery,
+		greeting.readOnlySourceQuery, connsetup.mayReadDatabasesQuery, connsetup.buildDatabasePrivilegeQuery("tenant", true),
 		setting.SwapQuery([]setting.Assignment{{Name: "timezone"}, {Name: "role", Value: "postgres", HasValue: true}},
 			[]setting.Assignment{{Name: "search_path", Value: "tenant, pg_catalog"}}),
 	)

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
@@ -26,7 +27,7 @@ func (s *session) runBatch(b *request.Batch, retryable bool) error {
 		return errNowReadOnly
 	}
 	if !s.held.OnLeader {
-		if err := s.checkFollowerConn(); err != nil {
+		if err := connsetup.CheckFollowerConn(&s.relay); err != nil {
 			return err
 		}
 	}
@@ -93,16 +94,16 @@ func (s *session) prepareConnForBatch(b *request.Batch) (preQueries []string, er
 	if err = s.setUpConnInFailedTxn(); err != nil {
 		return nil, err
 	}
-	if err = s.loadExtensionLibraries(); err != nil {
+	if err = connsetup.LoadExtensionLibraries(&s.relay); err != nil {
 		return nil, err
 	}
-	if err = s.prepareStatementsReferencedInSQL(); err != nil {
+	if err = connsetup.PrepareStatementsReferencedInSQL(&s.relay); err != nil {
 		return nil, err
 	}
-	if err = s.prepareFirstStatement(); err != nil {
+	if err = connsetup.PrepareFirstStatement(&s.relay); err != nil {
 		return nil, err
 	}
-	if preQueries, err = s.prepareDescribedStatements(b, s.reuse.SequenceResetSQL(&s.req.Class, b.Complete)); err != nil {
+	if preQueries, err = connsetup.PrepareDescribedStatements(&s.relay, b, s.reuse.SequenceResetSQL(&s.req.Class, b.Complete)); err != nil {
 		return nil, err
 	}
 	preQueries = append(preQueries, s.req.DefineShownVariablesSQL(b)...)

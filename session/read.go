@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
@@ -134,7 +135,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 
 // runRead applies the session's settings to its server connection and runs a read there.
 func (s *session) runRead(b *request.Batch, r *routeDecision, t *readAttempts) error {
-	err := s.syncSettings(b)
+	err := connsetup.SyncSettings(&s.relay, b)
 	r.reason = b.Class.Reason
 	if b.ShownVariables == nil {
 		s.lastRoute = *r

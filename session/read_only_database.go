@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -32,7 +33,7 @@ func (s *session) acquireFollowerConn(b *request.Batch) (node int, err error) {
 		if acquired, err := s.acquireConnForRead(b, &r, &t); err != nil {
 			return noNode, err
 		} else if acquired {
-			return r.node, s.syncSettings(b)
+			return r.node, connsetup.SyncSettings(&s.relay, b)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
@@ -80,11 +81,11 @@ func (s *session) updateTokenAndSettings() error {
 		// queried
 		s.settings.RecordLocalCustom(c.Class.Made())
 	}
-	if err := s.restoreStartupDefaults(); err != nil {
+	if err := connsetup.RestoreStartupDefaults(&s.relay); err != nil {
 		return err
 	}
 	if c.ReadyStatus == wire.InTx && s.out.ChecksMarkerInTxn() {
-		if err := s.detectDeallocateAll(s.relay.Internally); err != nil {
+		if err := connsetup.DetectDeallocateAll(&s.relay, s.relay.Internally); err != nil {
 			return err
 		}
 	}
@@ -189,7 +190,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 		s.saveUnclassifiedStatements()
 	}
 	if s.out.MarkerPending && !s.txn.IsOnServer() {
-		if err := s.detectDeallocateAll(s.queryAfterBatch); err != nil || s.held.Conn == nil {
+		if err := connsetup.DetectDeallocateAll(&s.relay, s.queryAfterBatch); err != nil || s.held.Conn == nil {
 			return err
 		}
 	}
@@ -220,7 +221,7 @@ func (s *session) releaseIfUnpinned() error {
 		}
 	}
 	if s.held.Pins == route.PinNone && s.held.Conn.Statements.Own != nil {
-		if err := s.useSharedStatementNames(); err != nil || s.held.Conn == nil {
+		if err := connsetup.UseSharedStatementNames(&s.relay, s.queryAfterBatch); err != nil || s.held.Conn == nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -25,14 +26,19 @@ func (h *host) IsTerminated() bool    { return h.terminated }
 func (h *host) VerifiesCommits() bool { return h.srv.options().SyncCommits }
 func (h *host) MaxStatements() int    { return h.srv.options().Statements }
 
-func (h *host) MayContinueOnLeader() bool              { return (*session)(h).mayContinueOnLeader() }
-func (h *host) AwaitStandbys() error                   { return (*session)(h).awaitStandbyConfirmation() }
+func (h *host) MayContinueOnLeader() bool { return (*session)(h).mayContinueOnLeader() }
+
+func (h *host) AwaitStandbys() error { return (*session)(h).awaitStandbyConfirmation() }
+
 func (h *host) CheckHangUp() (topology.Instant, error) { return (*session)(h).checkClientDisconnect() }
-func (h *host) ServerEndedSession(e *wire.Error) bool  { return (*session)(h).serverEndedSession(e) }
-func (h *host) MayForwardReady() bool                  { return (*session)(h).canForwardReadyForQuery() }
-func (h *host) Variable(name string) string            { return (*session)(h).variableValue(name) }
-func (h *host) CoverCommits() error                    { return (*session)(h).coverCommitsOfBatch() }
-func (h *host) RecordExportedSnapshots(row []byte)     { (*session)(h).recordExportedSnapshots(row) }
+
+func (h *host) ServerEndedSession(e *wire.Error) bool { return (*session)(h).serverEndedSession(e) }
+
+func (h *host) MayForwardReady() bool       { return (*session)(h).canForwardReadyForQuery() }
+func (h *host) Variable(name string) string { return (*session)(h).variableValue(name) }
+func (h *host) CoverCommits() error { return (*session)(h).coverCommitsOfBatch() }
+
+func (h *host) RecordExportedSnapshots(row []byte) { (*session)(h).recordExportedSnapshots(row) }
 
 // BeforeOutput records a commit that the output tells the client of.
 func (h *host) BeforeOutput() {
@@ -54,3 +60,14 @@ func (h *host) FinishAnsweredSteps() {
 	(*session)(h).finishSteps()
 	h.requestStart = h.loop.Clock() // the time so far belongs to those statements
 }
+
+// MayBufferCursor reports whether the session's reads may go to followers, so that buffering a cursor's rows is of use.
+func (h *host) MayBufferCursor() bool {
+	return !h.txn.IsOpen() && h.held.Conn == nil && h.poolMode == ModeTransaction && !h.readOnly &&
+		h.policy.Session.Level != placement.LevelLeader && !h.policy.Session.Advise && !h.noCursorBuffering
+}
+
+func (h *host) StopBufferingCursors() { h.noCursorBuffering = true }
+func (h *host) ServeNextBatch() error { return (*session)(h).serveNextBatch() }
+func (h *host) LastRoute() any        { return h.lastRoute }
+func (h *host) SetLastRoute(r any)    { h.lastRoute = r.(routeDecision) }

@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/cursor"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
@@ -30,7 +31,7 @@ type requestState struct {
 	hasExported bool          // the session has entries in its database's exportedSnapshots
 	txnStart    time.Duration // loop clock time at which the current transaction began
 
-	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
+	cursors cursor.Buffer
 }
 
 // maxFreeRequestStates is the maximum length of a loop's free list of request states.
@@ -108,5 +109,5 @@ func (s *session) releaseRequestState() {
 
 // hasPendingData reports whether the request state holds buffered input, output or cursor rows.
 func (rs *requestState) hasPendingData() bool {
-	return rs.front.In.Attached() || rs.front.BytesToSkip > 0 || rs.out.HasBuffer() || rs.front.Out.HasCopy() || len(rs.cursors) > 0
+	return rs.front.In.Attached() || rs.front.BytesToSkip > 0 || rs.out.HasBuffer() || rs.front.Out.HasCopy() || !rs.cursors.IsEmpty()
 }

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
@@ -41,8 +43,9 @@ func (s *session) serveNextBatch() error {
 	served := s.onShortcut()
 	if served {
 		err = s.finishReadOnGeneralPath(b)
-	} else if s.mayUseBufferedCursor(b) && !b.StartsBlocked {
-		served, err = s.serveBufferedCursor(b)
+	} else if s.cursors.MayServe(b) && s.relay.Capture == nil && !b.StartsBlocked {
+		s.startRequestTimer()
+		served, err = s.cursors.Serve(&s.relay, (*host)(s), b)
 	}
 	if !served && err == nil {
 		if err = s.awaitResumeAndApplyConfig(); err == nil {
@@ -52,7 +55,7 @@ func (s *session) serveNextBatch() error {
 	if err == nil {
 		s.saveTxnPolicy(b)
 	}
-	if e, ok := asNonFatalError(err); ok {
+	if e, ok := clienterr.AsNonFatal(err); ok {
 		err = s.failBatch(e)
 	} else {
 		s.cancelAbandonedQuery(err)
@@ -225,7 +228,7 @@ func (s *session) serveOnHeldConn(b *request.Batch) error {
 	s.req.EndsWithProxySync, s.req.ForwardParams, s.req.AwaitingSync = partial, partial, !b.Complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
 	if !s.txn.IsOpen() && (s.held.OnLeader || s.readOnly) {
-		if err := s.syncSettingsOnHeldConn(b); err != nil {
+		if err := connsetup.SyncSettingsOnHeldConn(&s.relay, b); err != nil {
 			return s.finishBatch(b, err)
 		}
 	}
@@ -329,6 +332,6 @@ func (s *session) acquireLeaderConnForBatch(b *request.Batch) (node int, err err
 		}
 		s.token.FollowerRead.RecordReturnToLeader()
 		s.setServerConn(conn, group, true)
-		return node, s.syncSettings(b)
+		return node, connsetup.SyncSettings(&s.relay, b)
 	}
 }

@@ -90,7 +90,7 @@ func (ls *loopState) handOverIdleSessions() int {
 func (s *session) mayHandOver() bool {
 	return s.srv.successor.Load() != nil && !s.txn.IsOpen() && s.held.Conn == nil && s.held.Pins == route.PinNone && !s.noHandOver &&
 		!s.dedicatedTask && !s.checkingTermination && !s.terminated && s.held.UnresolvedOnLostConn == nil && !s.statements.UnnamedTooLong &&
-		s.settings.Dirty == "" && (s.requestState == nil || s.front.BytesToSkip == 0 && !s.settings.HasDeferred() && len(s.cursors) == 0 && (s.front.In.Len() == 0 || !s.srv.successorRejectsInput.Load()))
+		s.settings.Dirty == "" && (s.requestState == nil || s.front.BytesToSkip == 0 && !s.settings.HasDeferred() && s.cursors.IsEmpty() && (s.front.In.Len() == 0 || !s.srv.successorRejectsInput.Load()))
 }
 
 // handOver offers the client to the new process. If the process accepts it, handOver returns

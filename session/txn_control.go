@@ -10,7 +10,7 @@ import (
 // together with the first query, which can then be routed separately.
 func (s *session) detectLeadingBegin(b *request.Batch) bool {
 	if b.Class.Reason != route.ReasonTransaction || !s.req.HasExecute || !s.mayDeferBegin(&b.Class) || s.policy.Session.Advise ||
-		len(s.cursors) > 0 || b.Class.Kind == route.Begin && !s.policy.Session.Optimistic {
+		!s.cursors.IsEmpty() || b.Class.Kind == route.Begin && !s.policy.Session.Optimistic {
 		return false
 	}
 	b.LeadingBegin = true

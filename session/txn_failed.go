@@ -2,12 +2,14 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/reuse"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/txnsetup"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -17,38 +19,6 @@ import (
 // statements that need such setup. The proxy then sends its own rollback, does the setup, and makes
 // the transaction fail again, so that the batch finds the transaction status that the client
 // expects.
-
-// leadingCommitOrRollback returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
-// command that the server will run. Otherwise text is nil.
-func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err error) {
-	if s.req.KnowsFirstStatement() {
-		all := []byte(s.req.FirstText())
-		text = route.First(all, s.settings.Syntax.StandardStrings)
-		class = route.Classify(text, s.settings.Syntax.StandardStrings, nil)
-		exits := class.Kind == route.Commit || class.Kind == route.Rollback || class.Reason == route.ReasonSavepoint
-		if exits && len(text) < len(all) { // a syntax error anywhere in the string prevents all of it from running
-			exits, err = s.checkSyntax(all)
-		}
-		if exits {
-			return text, class, err
-		}
-	}
-	return nil, route.Class{}, err
-}
-
-// checkSyntax reports whether the server would accept an SQL string that may contain several
-// statements. It finds out by sending the string in a Parse. The server checks the grammar first,
-// and only then rejects multiple statements (exec_parse_message in tcop/postgres.c). The error
-// about multiple statements counts only if the client also sent the string in a Parse.
-func (s *session) checkSyntax(text []byte) (ok bool, err error) {
-	query := s.req.Steps[0].Type == wire.Query
-	err = s.relay.Internally(func() error {
-		err := s.relay.IgnoringErrors(func() { s.req.ParseAsScratch(append(text, 0, 0, 0)) })
-		ok = s.req.ErrorResponse == nil || query && string(wire.Field(s.req.ErrorResponse, 'R')) == "exec_parse_message"
-		return err
-	})
-	return ok, err
-}
 
 // needsSetupAfterRollback reports whether a batch may need connection setup, such as preparing a
 // statement, that a failed transaction does not allow.
@@ -66,17 +36,17 @@ func (s *session) setUpConnInFailedTxn() error {
 	if s.txn.ServerStatus() != wire.Failed || !s.held.OnLeader || !s.needsSetupAfterRollback(&s.req.Class) {
 		return nil
 	}
-	text, class, err := s.leadingCommitOrRollback()
+	text, class, err := txnsetup.LeadingCommitOrRollback(&s.relay)
 	if err != nil || text == nil {
 		return err
 	}
 	if class.Reason != route.ReasonSavepoint {
 		text = []byte("ROLLBACK AND CHAIN")
 	}
-	if err := s.recoverFailedTxn(string(text)); err != nil || s.txn.ServerStatus() != wire.InTx {
+	if err := txnsetup.Recover(&s.relay, string(text)); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
 	}
-	err = s.prepareStatementsReferencedInSQL()
+	err = connsetup.PrepareStatementsReferencedInSQL(&s.relay)
 	if c := &s.req.Class; err == nil && reuse.MayUseSequences(c) {
 		for _, sql := range s.reuse.TakeOverSequenceState(c) {
 			_, err = s.relay.TxnStatus(func() { s.out.Query(sql) })
@@ -88,20 +58,6 @@ func (s *session) setUpConnInFailedTxn() error {
 	if s.held.Conn == nil {
 		return &errTxnAborted
 	}
-	return err
-}
-
-// recoverFailedTxn runs the given ROLLBACK TO SAVEPOINT or ROLLBACK AND CHAIN command to make a
-// failed transaction usable again. The resulting parameter changes are reported to the client.
-func (s *session) recoverFailedTxn(text string) error {
-	status, err := s.relay.TxnStatus(func() {
-		s.req.ForwardParams = true
-		s.req.ExtendedQuery(text)
-	})
-	if err == nil {
-		s.txn.ServerReported(status)
-	}
-	s.req.ParamReported = s.req.ParamReported || s.settings.HasDeferredParams()
 	return err
 }
 
@@ -118,14 +74,14 @@ func (s *session) moveFailedTxnToLeader(b *request.Batch) error {
 	case !b.Class.Multi:
 		return s.leaveFollowerToEndTxn(b, &b.Class)
 	}
-	text, class, err := s.leadingCommitOrRollback()
+	text, class, err := txnsetup.LeadingCommitOrRollback(&s.relay)
 	switch {
 	case err != nil || text == nil:
 		return err
 	case class.Reason != route.ReasonSavepoint:
 		return s.leaveFollowerToEndTxn(b, &class)
 	}
-	if err := s.recoverFailedTxn(string(text)); err != nil || s.txn.ServerStatus() != wire.InTx {
+	if err := txnsetup.Recover(&s.relay, string(text)); err != nil || s.txn.ServerStatus() != wire.InTx {
 		return err
 	}
 	s.txn.Record().Add(txn.CommandEntry(string(text)))
@@ -227,7 +183,7 @@ func (s *session) checkForAbortedTxn(b *request.Batch) error {
 // failCommit responds to a COMMIT with an error. Drivers assume that a failed COMMIT ends the transaction, so the batch is
 // finished as if it had been a ROLLBACK.
 func (s *session) failCommit(b *request.Batch, e *wire.Error) error {
-	if err := s.recoverFailedTxn("ROLLBACK"); err != nil || s.txn.ServerStatus() != wire.Idle {
+	if err := txnsetup.Recover(&s.relay, "ROLLBACK"); err != nil || s.txn.ServerStatus() != wire.Idle {
 		s.discardConnAfterFailedBegin()
 		s.txn.End()
 		return e

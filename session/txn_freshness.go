@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/txnsetup"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -26,7 +27,7 @@ func (s *session) ensureTxnIsFresh(b *request.Batch) (err error) {
 		if s.txn.ServerStatus() != wire.InTx || s.txn.Record().TookSnapshot() || !s.req.MayTakeUnusedSnapshot(b) {
 			return nil
 		}
-		if perStatement, err := s.hasPerStatementSnapshots(); perStatement || err != nil { // otherwise later reads use its snapshot
+		if perStatement, err := txnsetup.HasPerStatementSnapshots(&s.relay); perStatement || err != nil { // otherwise later reads use its snapshot
 			return err
 		}
 	}
@@ -53,7 +54,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *request.Batch) error {
 	read := s.describeTxnRead()
 	// Usually the next snapshot is the transaction's first, and then any table may be read with it.
 	if took := s.txn.Record().TookSnapshot(); s.txn.ServerStatus() == wire.InTx && (took || s.req.OnlyPrepares()) && !s.req.MayReadAfterTxnEnds(b) {
-		switch perStatement, err := s.hasPerStatementSnapshots(); {
+		switch perStatement, err := txnsetup.HasPerStatementSnapshots(&s.relay); {
 		case err != nil || took && !perStatement:
 			return err
 		case perStatement && !s.req.RunsEarlierReader(b) && !s.req.MayRunCommandInPortal():
@@ -76,7 +77,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *request.Batch) error {
 		}
 	}
 	if unused != nil {
-		if err := s.closePortals(unused); err != nil {
+		if err := txnsetup.ClosePortals(&s.relay, unused); err != nil {
 			return err
 		}
 	}
@@ -119,7 +120,7 @@ func (s *session) awaitFollowerOutsideTxn(b *request.Batch, read readplan.Read) 
 	if err = s.awaitCurrentTxnFollower(read); err == errSnapshotOnFollower {
 		return false, nil
 	}
-	if s.replayTxn(b) != nil { // also after a cancel, because the client may roll back to a savepoint
+	if txnsetup.Replay(&s.relay, b, s.restartTxnTimeoutSQL) != nil { // also after a cancel, because the client may roll back to a savepoint
 		s.discardConnAfterFailedBegin()
 		return false, nil
 	}
@@ -178,7 +179,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *request.Batch) error {
 		canStay = known
 	}
 	if canStay && !noSnapshot {
-		if canStay, err = s.hasPerStatementSnapshots(); err != nil {
+		if canStay, err = txnsetup.HasPerStatementSnapshots(&s.relay); err != nil {
 			return err
 		}
 	}
@@ -188,7 +189,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *request.Batch) error {
 		return nil
 	}
 	if p := s.req.UnusedUnnamedPortal(); p != nil { // the alternative is an error
-		if err := s.closePortals(p); err != nil {
+		if err := txnsetup.ClosePortals(&s.relay, p); err != nil {
 			return err
 		}
 	}
@@ -200,24 +201,6 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *request.Batch) error {
 		return errSnapshotOnFollower
 	}
 	return s.moveTxnToLeaderForRead(b)
-}
-
-// hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its own. It may query the
-// follower.
-func (s *session) hasPerStatementSnapshots() (bool, error) {
-	record := s.txn.Record()
-	if perStatement, known := record.SnapshotPerStatement(); known {
-		return perStatement, nil
-	}
-	var level string
-	err := s.relay.Internally(func() (err error) {
-		level, err = s.relay.Value("SHOW transaction_isolation")
-		return err
-	})
-	if record.TookSnapshot() { // until then, the level can change
-		record.SetIsolation(level)
-	}
-	return txn.IsPerStatement(level), err
 }
 
 // errSnapshotOnFollower is returned when a transaction needs newer data than it can see on its

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/bounded"
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -102,7 +103,7 @@ func (s *session) queryDefaultIsolation() (level string) {
 	}
 	s.setServerConn(conn, group, s.recordLeaderEpoch(leader))
 	err = s.relay.Silently(func() error {
-		if err := s.syncSettings(&request.Batch{}); err != nil {
+		if err := connsetup.SyncSettings(&s.relay, &request.Batch{}); err != nil {
 			return err
 		}
 		level, err = s.relay.Value("SHOW " + defaultIsolationSetting)

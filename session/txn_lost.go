@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
@@ -77,7 +78,7 @@ func (s *session) recreateFailedTxn(b *request.Batch) error {
 	s.setServerConn(conn, group, true)
 	s.settings.DeferMessages(s.revertReportedParams())
 	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyConnectionHeld, reason: b.Class.Reason}
-	return s.beginAndFailTxn(s.syncSettings(b))
+	return s.beginAndFailTxn(connsetup.SyncSettings(&s.relay, b))
 }
 
 // beginAndFailTxn begins a transaction on the session's server connection and makes it fail. The

@@ -2,7 +2,6 @@ package session
 
 import (
 	"errors"
-	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
@@ -10,6 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/txnsetup"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -106,39 +106,15 @@ func (s *session) isTxnFullyRecorded() bool {
 
 // canMoveTxn reports whether the transaction can be recreated on the leader. It may query the follower.
 func (s *session) canMoveTxn(b *request.Batch) (bool, error) {
-	if err := s.closePortals(s.req.PortalsClosedFirst()...); err != nil || !s.isTxnFullyRecorded() {
+	if err := txnsetup.ClosePortals(&s.relay, s.req.PortalsClosedFirst()...); err != nil || !s.isTxnFullyRecorded() {
 		return false, err
 	}
-	if can, err := s.canContinueElsewhere(); can || err != nil {
+	if can, err := txnsetup.CanContinueElsewhere(&s.relay); can || err != nil {
 		return can, err
 	}
 	// Nothing can use the snapshot or the state if the batch begins by ending the transaction.
-	text, class, err := s.leadingCommitOrRollback()
+	text, class, err := txnsetup.LeadingCommitOrRollback(&s.relay)
 	return err == nil && text != nil && class.Reason != route.ReasonSavepoint && s.mayMoveToEndTxn(b), err
-}
-
-// canContinueElsewhere reports whether neither the transaction nor a cursor or portal may go on reading with a snapshot that
-// the client has used. It may query the follower, but never takes the only snapshot of a transaction there.
-func (s *session) canContinueElsewhere() (bool, error) {
-	mobility, restorable := s.txn.Record().Mobility(s.req.ReplacesUnnamedPortal())
-	if mobility != txn.IfNothingIsOpen {
-		return mobility == txn.Free, nil
-	}
-	if perStatement, err := s.hasPerStatementSnapshots(); !perStatement || err != nil {
-		return false, err
-	}
-	var cursors string
-	err := s.relay.Internally(func() (err error) {
-		cursors, err = s.relay.Value(buildOpenCursorsQuery(restorable))
-		return err
-	})
-	return cursors == "0" && err == nil, err
-}
-
-// buildOpenCursorsQuery returns a query for the number of open cursors other than the given ones, whose names need no escaping.
-func buildOpenCursorsQuery(except []string) string {
-	names := strings.Join(append(except, "", exchange.InternalName), "','")
-	return "SELECT pg_catalog.count(*) FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['" + names + "'])"
 }
 
 // mayMoveToEndTxn reports whether a batch that ends its transaction may take it to the leader first. That must
@@ -204,7 +180,7 @@ func (s *session) beginTxnOnLeader(b *request.Batch) error {
 			err = s.checkForLostWrites()
 		}
 		if err == nil {
-			err = s.replayTxn(b)
+			err = txnsetup.Replay(&s.relay, b, s.restartTxnTimeoutSQL)
 		}
 		if err == nil {
 			return nil

@@ -4,9 +4,12 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
+	"github.com/lsnproxy/lsnproxy/internal/txnsetup"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -102,7 +105,7 @@ func (s *session) readOutsideTxn(b *request.Batch) error {
 	known := s.latestKnownCommit()
 	err := s.serveRead(b)
 	s.policy.Current = policy
-	if _, isClientErr := asNonFatalError(err); isClientErr && s.held.Conn != nil {
+	if _, isClientErr := clienterr.AsNonFatal(err); isClientErr && s.held.Conn != nil {
 		s.releaseConn()
 	}
 	if err == nil && s.txn.Status() == wire.InTx {
@@ -158,8 +161,8 @@ func (s *session) beginTxnOnFollower(b *request.Batch) error {
 		} else if !acquired {
 			continue
 		}
-		if err = s.syncSettings(b); err == nil {
-			err = s.replayTxn(b)
+		if err = connsetup.SyncSettings(&s.relay, b); err == nil {
+			err = txnsetup.Replay(&s.relay, b, s.restartTxnTimeoutSQL)
 		}
 		if err == nil {
 			return nil

@@ -7,9 +7,11 @@ import (
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txnsetup"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -157,8 +159,8 @@ func (s *session) beginTxnAtSnapshot(b *request.Batch, follower int) error {
 		return clienterr.FromConnect(err)
 	}
 	s.setServerConn(conn, group, false)
-	if err = s.syncSettings(b); err == nil {
-		err = s.replayTxn(b)
+	if err = connsetup.SyncSettings(&s.relay, b); err == nil {
+		err = txnsetup.Replay(&s.relay, b, s.restartTxnTimeoutSQL)
 	}
 	if err != nil {
 		s.discardConnAfterFailedBegin()

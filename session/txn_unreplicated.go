@@ -3,6 +3,7 @@ package session
 import (
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/txnsetup"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -34,19 +35,9 @@ func (s *session) rejectSequenceOrUnloggedRead(class *route.Class, text string) 
 	if err := s.ensureTxnIsFresh(request.AnyRead()); err != nil {
 		return err
 	}
-	var locked string
-	err := s.relay.Internally(func() (err error) {
-		if err = s.relay.IgnoringErrors(func() { s.req.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
-			locked, err = s.relay.Value(lockedSequencesQuery)
-		}
-		return err
-	})
-	if err == nil && locked != "0" {
+	locks, err := txnsetup.LocksSequence(&s.relay, text)
+	if err == nil && locks {
 		return errUnreplicatedRead
 	}
 	return err
 }
-
-const lockedSequencesQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) l.relation" +
-	" WHERE l.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()" +
-	" AND (c.relkind OPERATOR(pg_catalog.=) 'S' OR c.relname OPERATOR(pg_catalog.=) 'pg_sequences')"

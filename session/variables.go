@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -126,7 +127,7 @@ func (s *session) setToken(text string) error {
 
 // warnOfError sends a non-fatal error to the client as a warning, and reports whether err is one.
 func (s *session) warnOfError(err error) bool {
-	e, ok := asNonFatalError(err)
+	e, ok := clienterr.AsNonFatal(err)
 	if ok {
 		notice := *e
 		notice.Severity = "WARNING"

@@ -99,3 +99,10 @@ func FromConnect(err error) error {
 	e.Severity = severity
 	return e
 }
+
+// AsNonFatal returns err as an error message for the client, and reports whether the session
+// can continue after that error.
+func AsNonFatal(err error) (*wire.Error, bool) {
+	e, ok := errors.AsType[*wire.Error](err)
+	return e, ok && e.Severity != "FATAL"
+}

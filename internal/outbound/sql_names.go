@@ -123,7 +123,7 @@ func (q *Queue) prepareMarkerToDetectDeallocateAll(conn *backend.Conn) {
 	}
 }
 
-// ChecksMarkerInTxn reports whether detectDeallocateAll follows the batch although its transaction stays open. That
+// ChecksMarkerInTxn reports whether DetectDeallocateAll follows the batch although its transaction stays open. That
 // is so only right after a batch that may have run DEALLOCATE ALL. The check is a query, so running it earlier could
 // prevent the client from setting the isolation level.
 func (q *Queue) ChecksMarkerInTxn() bool {

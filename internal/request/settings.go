@@ -91,7 +91,7 @@ func (r *Request) FindDefaultsUse() {
 	r.DefaultsUse = setting.ClassifyDefaultsUse(bytes.Join(texts, []byte(";")), startupSettings)
 }
 
-// mayRestoreWithQuery reports whether restoreStartupDefaults may run a query after the batch, and not only SET.
+// mayRestoreWithQuery reports whether RestoreStartupDefaults may run a query after the batch, and not only SET.
 func (r *Request) mayRestoreWithQuery() bool {
 	names, command := r.Settings.FindReset(r.Held.Conn, &r.Class, r.DefaultsUse, !r.Held.OnLeader)
 	return r.HasExecute && slices.ContainsFunc(names, func(name string) bool {

@@ -1,4 +1,6 @@
-package session
+package connsetup
+
+import "github.com/lsnproxy/lsnproxy/internal/relay"
 
 // An extension defines its settings when a server process loads its library, at the first use of
 // one of its functions. The session may have used the extension only on another connection. So
@@ -11,12 +13,12 @@ const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.
 	" FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid OPERATOR(pg_catalog.=) t.typinput::pg_catalog.oid" +
 	" WHERE t.typtype OPERATOR(pg_catalog.=) 'b' AND t.typisdefined AND p.prolang OPERATOR(pg_catalog.=) 13"
 
-// loadExtensionLibraries makes the server load the libraries of extension types, if the batch needs them.
-func (s *session) loadExtensionLibraries() error {
-	catalog := s.req.CatalogWithMissingLibraries()
+// LoadExtensionLibraries makes the server load the libraries of extension types, if the batch needs them.
+func LoadExtensionLibraries(r *relay.Relay) error {
+	catalog := r.Request.CatalogWithMissingLibraries()
 	if catalog == nil {
 		return nil
 	}
-	s.held.Conn.LibrariesOf = catalog.ID()
-	return s.relay.Internally(func() error { return s.relay.IgnoringErrors(func() { s.req.ExtendedQuery(loadLibrariesQuery) }) })
+	r.Held.Conn.LibrariesOf = catalog.ID()
+	return r.Internally(func() error { return r.IgnoringErrors(func() { r.Request.ExtendedQuery(loadLibrariesQuery) }) })
 }

@@ -1,8 +1,9 @@
-package session
+package connsetup
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -10,26 +11,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// prepareFirstStatement prepares the batch's first statement in a separate round trip, in two cases. An error
+// PrepareFirstStatement prepares the batch's first statement in a separate round trip, in two cases. An error
 // other than a cancellation or a timeout is ignored, because the batch raises it again.
 //
 //   - The statement may write, and a setting has changed since the client's Parse. Restoring the setting takes
 //     a SELECT. If that ran in the same implicit transaction, a CALL could not COMMIT on PostgreSQL 18.
 //   - The session's role has changed. If the current role lacks USAGE on a schema, the original role is tried.
-func (s *session) prepareFirstStatement() error {
-	c := &s.req.Cycle
-	if s.txn.ServerStatus() == wire.Failed || len(c.Unsent()) == 0 || s.held.Conn.Statements.Own != nil {
+func PrepareFirstStatement(r *relay.Relay) error {
+	c := &r.Request.Cycle
+	if r.Txn.ServerStatus() == wire.Failed || len(c.Unsent()) == 0 || r.Held.Conn.Statements.Own != nil {
 		return nil
 	}
 	st := &c.Unsent()[0]
-	if st.Type != wire.Bind && st.Type != wire.Describe || st.Stmt == nil || !s.settings.HasChangedSince(st.Stmt, setting.ParserSettings...) {
+	if st.Type != wire.Bind && st.Type != wire.Describe || st.Stmt == nil || !r.Settings.HasChangedSince(st.Stmt, setting.ParserSettings...) {
 		return nil
 	}
-	if !s.settings.HasOtherRole(st.Stmt) && (s.txn.IsOnServer() || sqltext.IsRead(c.Class.Kind)) || s.out.IsPrepared(st.Stmt, st.Name) {
+	if !r.Settings.HasOtherRole(st.Stmt) && (r.Txn.IsOnServer() || sqltext.IsRead(c.Class.Kind)) || r.Queue.IsPrepared(st.Stmt, st.Name) {
 		return nil
 	}
-	return s.relay.Internally(func() error {
-		err := s.prepareUnderEitherRole(st.Stmt, func() { s.out.EnsurePrepared(s.held.Conn, st.Stmt, st.Name) })
+	return r.Internally(func() error {
+		err := prepareUnderEitherRole(r, st.Stmt, func() { r.Queue.EnsurePrepared(r.Held.Conn, st.Stmt, st.Name) })
 		// The batch would wait for the same lock again.
 		if err == nil && (c.FailedWith(sqlstate.QueryCanceled) || c.FailedWith(sqlstate.LockNotAvailable)) {
 			return wire.DecodeError(c.ErrorResponse)
@@ -40,28 +41,28 @@ func (s *session) prepareFirstStatement() error {
 
 // prepareUnderEitherRole runs the Parse of stmt that queue appends. If the current role lacks a privilege,
 // it tries again under the role of the first Parse. Errors are ignored.
-func (s *session) prepareUnderEitherRole(stmt *prepared.Statement, queue func()) error {
-	c := &s.req.Cycle
+func prepareUnderEitherRole(r *relay.Relay, stmt *prepared.Statement, queue func()) error {
+	c := &r.Request.Cycle
 	c.ErrorResponse = nil
-	err := s.relay.IgnoringErrors(queue)
-	if err != nil || !s.settings.HasOtherRole(stmt) || !c.FailedWith(sqlstate.InsufficientPrivilege) {
+	err := r.IgnoringErrors(queue)
+	if err != nil || !r.Settings.HasOtherRole(stmt) || !c.FailedWith(sqlstate.InsufficientPrivilege) {
 		return err
 	}
 	c.RestoresRole = true
 	defer func() { c.RestoresRole = false }()
-	return s.relay.IgnoringErrors(queue)
+	return r.IgnoringErrors(queue)
 }
 
-// prepareDescribedStatements prepares, in a separate round trip, the statements that the batch
+// PrepareDescribedStatements prepares, in a separate round trip, the statements that the batch
 // describes but that are not yet prepared on the connection. A Parse takes a snapshot and a
 // Describe does not, so adding a Parse to the batch would make a later SET TRANSACTION fail. If
 // anything is prepared, the internal queries in preQueries run first. It returns the queries that
 // have not run.
-func (s *session) prepareDescribedStatements(b *request.Batch, preQueries []string) ([]string, error) {
-	if s.txn.IsOnServer() || b.Complete && !s.req.Class.Multi {
+func PrepareDescribedStatements(r *relay.Relay, b *request.Batch, preQueries []string) ([]string, error) {
+	if r.Txn.IsOnServer() || b.Complete && !r.Request.Class.Multi {
 		return preQueries, nil
 	}
-	c, connStmts := &s.req.Cycle, &s.held.Conn.Statements
+	c, connStmts := &r.Request.Cycle, &r.Held.Conn.Statements
 	for i := range c.Unsent() {
 		st := &c.Unsent()[i]
 		switch {
@@ -69,16 +70,16 @@ func (s *session) prepareDescribedStatements(b *request.Batch, preQueries []stri
 			return preQueries, nil
 		case st.Form == exchange.FormMalformed || st.Type != wire.Describe || st.Stmt == nil || connStmts.Own != nil:
 			continue
-		case st.Stmt.Unnamed && connStmts.Unnamed == st.Stmt.ID && len(preQueries) == 0, !st.Stmt.Unnamed && s.out.IsPrepared(st.Stmt, st.Name):
+		case st.Stmt.Unnamed && connStmts.Unnamed == st.Stmt.ID && len(preQueries) == 0, !st.Stmt.Unnamed && r.Queue.IsPrepared(st.Stmt, st.Name):
 			continue
 		}
-		err := s.relay.Internally(func() error {
-			s.out.EnsureBuffer()
+		err := r.Internally(func() error {
+			r.Queue.EnsureBuffer()
 			for _, sql := range preQueries {
-				s.out.Query(sql)
+				r.Queue.Query(sql)
 			}
-			s.out.EnsurePrepared(s.held.Conn, st.Stmt, st.Name)
-			return s.relay.SyncAndAwait()
+			r.Queue.EnsurePrepared(r.Held.Conn, st.Stmt, st.Name)
+			return r.SyncAndAwait()
 		})
 		if preQueries = nil; err != nil {
 			return nil, err

@@ -1,4 +1,4 @@
-package session
+package cursor
 
 import (
 	"slices"
@@ -28,19 +28,19 @@ type capturedResponse struct {
 // the usual routing, retries and pinning. It returns the response instead of sending it to the
 // client. The client's current batch is saved and restored. The session must be outside a
 // transaction.
-func (s *session) runAndCaptureResponse(messages []byte, limit int) (*capturedResponse, error) {
+func (v *server) runAndCaptureResponse(messages []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
-	in, savedCycle, unnamed := s.front.In, s.req.Replace(request.Cycle{}), s.statements.Unnamed
-	s.front.In, s.statements.Unnamed, s.relay.Capture = wire.Buffer{}, nil, result
+	in, savedCycle, unnamed := v.relay.Client.In, v.relay.Request.Replace(request.Cycle{}), v.relay.Statements.Unnamed
+	v.relay.Client.In, v.relay.Statements.Unnamed, v.relay.Capture = wire.Buffer{}, nil, result
 	defer func() {
-		s.req.ReleaseBuffers(&s.loopState.requests)
-		s.req.Replace(savedCycle)
-		s.front.In, s.statements.Unnamed, s.relay.Capture = in, unnamed, nil
-		s.front.Out.AppendMessage(s.held.Conn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
+		v.relay.Request.ReleaseBuffers(v.relay.Request.Loop)
+		v.relay.Request.Replace(savedCycle)
+		v.relay.Client.In, v.relay.Statements.Unnamed, v.relay.Capture = in, unnamed, nil
+		v.relay.Client.Out.AppendMessage(v.relay.Held.Conn, func(p []byte) []byte { return append(p, result.asyncMessages...) })
 	}()
-	s.front.In.Attach(messages)
-	s.front.In.Filled(len(messages))
-	return result, s.serveNextBatch()
+	v.relay.Client.In.Attach(messages)
+	v.relay.Client.In.Filled(len(messages))
+	return result, v.session.ServeNextBatch()
 }
 
 // Write consumes the next bytes of the response, which may end in the middle of a message.
