@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/cancel"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -51,13 +52,13 @@ func (s *session) queryIdleBackendsOfSessions(timeout time.Duration, sql func(*s
 		posted := ls.loop.Post(func() {
 			defer done()
 			for x := range ls.sessions {
-				home := x.homeConnOnLeader()
+				home := x.source.HomeOnLeader()
 				if home == nil {
 					continue
 				}
-				if text, ok := sql(x); ok && x.home.group.Enter(home) {
+				if text, ok := sql(x); ok && x.source.HomeGroup.Enter(home) {
 					remaining.Add(1)
-					ls.loop.Start(&idleBackendQuery{owner: x, conn: home, group: x.home.group, sql: text, onStarted: done})
+					ls.loop.Start(&idleBackendQuery{owner: x, conn: home, group: x.source.HomeGroup, sql: text, onStarted: done})
 				}
 			}
 		})
@@ -109,7 +110,7 @@ func (q *idleBackendQuery) Run(*reactor.Task) {
 	switch {
 	case err != nil:
 		q.group.Destroy(q.conn)
-		q.owner.handleAssignedBackendLost(homeBackendOf(q.conn), code == sqlstate.AdminShutdown)
+		q.owner.handleHomeConnLost(checkout.HomeBackendOf(q.conn), code == sqlstate.AdminShutdown)
 	default:
 		q.conn.Statements.Unnamed = 0
 		q.group.Release(q.conn)

@@ -24,9 +24,9 @@ func (s *Server) SetPeerClients(peers PeerClients) { s.peerClients = peers }
 // is none. It must not be called on an event loop.
 func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
 	s.withSessionOfPID(pid, func(x *session) {
-		owner.Role, found = x.connSpec.login.User, true
-		if x.home.conn != nil {
-			home := x.homeConnOnLeader()
+		owner.Role, found = x.source.Spec.Login.User, true
+		if x.source.Home != nil {
+			home := x.source.HomeOnLeader()
 			owner.HasProcess = home != nil && home.PID() == pid
 			owner.RunsElsewhere = x.isBusy() && x.held.Conn != home
 		}
@@ -38,7 +38,7 @@ func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
 // terminate is true, it ends that client's session instead. It must not be called on an event loop.
 func (s *Server) SignalPID(pid uint32, role string, terminate bool) {
 	s.withSessionOfPID(pid, func(x *session) {
-		if x.connSpec.login.User == role {
+		if x.source.Spec.Login.User == role {
 			x.cancelOrTerminate(terminate)
 		}
 	})

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -18,16 +17,4 @@ func (s *session) shouldAwaitFirstCatalog() bool {
 	return s.policy.Current.Level != placement.LevelLeader && !s.policy.Current.Advise && slices.ContainsFunc(s.srv.board.View().Nodes, func(n topology.Node) bool {
 		return n.Role == topology.RoleFollower && n.State == topology.Usable
 	})
-}
-
-// describeMissingCatalog returns a note that is appended to the value of lsnproxy.node if a statement ran on
-// the leader because the catalog was missing or incomplete. It returns "" for other statements.
-func describeMissingCatalog(why placement.Why, reason route.Reason) string {
-	switch {
-	case why == placement.WhyNoCatalog:
-		return " (the proxy was loading the catalog, as it does after a start and after DDL)"
-	case reason == route.ReasonUnknownRelation, reason == route.ReasonUnknownFunction:
-		return " (not in the proxy's catalog, which takes a moment to load after a start and after DDL)"
-	}
-	return ""
 }

@@ -24,9 +24,9 @@ func (s *session) abandonedCancelDelay() time.Duration {
 	if s.held.Conn.Hunted || !s.held.OnLeader {
 		return soon
 	}
-	limit := s.srv.options().timeoutsFor(s.connSpec.clientName()).Query
+	limit := s.srv.options().timeoutsFor(s.source.Spec.ClientName()).Query
 	if limit == 0 || s.requestState == nil {
 		return limit
 	}
-	return max(soon, limit-(s.loop.Clock()-max(s.heldSince, s.relay.LastInputAt)))
+	return max(soon, limit-(s.loop.Clock()-max(s.relay.HeldSince, s.relay.LastInputAt)))
 }

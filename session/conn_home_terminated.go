@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -25,42 +26,22 @@ import (
 // server is overloaded, so this must allow for slow responses.
 const terminationTimeout = 5 * time.Second
 
-// homeBackend identifies the server process of a home connection.
-type homeBackend struct {
-	pid    uint32
-	node   int
-	opened topology.Instant
-}
-
-func homeBackendOf(c *backend.Conn) homeBackend {
-	return homeBackend{pid: c.PID(), node: c.Node, opened: c.Opened}
-}
-
-// handleAssignedBackendLost is called when the server has closed the session's idle home connection.
+// handleHomeConnLost is called when the server has closed the session's idle home connection.
 // The argument terminated is true if it reported SQLSTATE 57P01. The method may run on any event loop.
-func (s *session) handleAssignedBackendLost(home homeBackend, terminated bool) {
-	if terminated && !isFormerLeader(s.srv.board.View(), home.node) {
+func (s *session) handleHomeConnLost(home checkout.HomeBackend, terminated bool) {
+	if terminated && !checkout.IsFormerLeader(s.srv.board.View(), home.Node) {
 		s.postToLoop(func() { s.startBackendTerminationCheck(home) })
 	}
-}
-
-// isFormerLeader reports whether a node that was the leader is known to have been replaced.
-func isFormerLeader(v *topology.View, node int) bool {
-	n := &v.Nodes[node]
-	if v.Leader == topology.NoLeader {
-		return n.State == topology.Superseded || n.Role == topology.RoleFollower
-	}
-	return node != v.Leader && !n.IsSameServer(&v.Nodes[v.Leader])
 }
 
 // startBackendTerminationCheck starts a background check of why the server closed the session's home
 // connection. The session starts no statement until the cause is known.
 // startBackendTerminationCheck runs on the session's event loop.
-func (s *session) startBackendTerminationCheck(home homeBackend) {
-	if home.pid != s.pid || s.srv.closing.Load() {
+func (s *session) startBackendTerminationCheck(home checkout.HomeBackend) {
+	if home.Pid != s.pid || s.srv.closing.Load() {
 		return
 	}
-	address, login := s.home.group.Address(), s.connSpec.login
+	address, login := s.source.HomeGroup.Address(), s.source.Spec.Login
 	s.checkingTermination = true
 	s.srv.background.Go(func() { // ends within terminationTimeout; Server.Close waits for it
 		ctx, cancel := context.WithTimeout(s.srv.ctx, terminationTimeout)
@@ -72,11 +53,11 @@ func (s *session) startBackendTerminationCheck(home homeBackend) {
 
 // wasClientTerminated reports whether the termination of a home connection's backend was meant for
 // the client. It blocks until it knows or ctx ends.
-func (s *Server) wasClientTerminated(ctx context.Context, home homeBackend, address string, login backend.Login) bool {
+func (s *Server) wasClientTerminated(ctx context.Context, home checkout.HomeBackend, address string, login backend.Login) bool {
 	lostAt := topology.Now()
 	login.Params = []wire.Param{{Name: "default_transaction_read_only", Value: backend.Inherit}}
 	rows, err := backend.AskInternal(ctx, address, login, fmt.Sprintf(
-		"SELECT %s, pg_catalog.current_setting('default_transaction_read_only')", buildNotRestartedCondition(home.opened)))
+		"SELECT %s, pg_catalog.current_setting('default_transaction_read_only')", buildNotRestartedCondition(home.Opened)))
 	readOnly := false
 	switch {
 	case err != nil && (definitions.IsLoginRefused(err) || backend.Full(err)): // the server is up
@@ -85,18 +66,18 @@ func (s *Server) wasClientTerminated(ctx context.Context, home homeBackend, addr
 	default:
 		readOnly = rows[0][1] == "on"
 	}
-	if _, leased := s.leaderEpochIfWritable(home.node); leased && s.options().Mandate != nil {
+	if _, leased := s.leaderEpochIfWritable(home.Node); leased && s.options().Mandate != nil {
 		return true // no other node can lead while the write lease lasts
 	}
 	// A follower may have been promoted just now. It replaces the leader only after a later check of that.
 	s.awaitHealthChecksSince(ctx, lostAt)
 	s.awaitHealthChecksSince(ctx, topology.Now())
-	if isFormerLeader(s.board.View(), home.node) {
+	if checkout.IsFormerLeader(s.board.View(), home.Node) {
 		return false
 	}
 	// Without a write lease, the proxy may have missed a failover. The coordinator makes a former
 	// leader read-only before it terminates the sessions there.
-	_, writable := s.leaderEpochIfWritable(home.node)
+	_, writable := s.leaderEpochIfWritable(home.Node)
 	return writable || !readOnly
 }
 

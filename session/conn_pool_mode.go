@@ -76,7 +76,7 @@ func (s *session) resetAndReleaseConn() {
 	if s.held.Conn == nil || s.poolMode != ModeSession || s.txn.IsOnServer() {
 		return
 	}
-	s.releaseAssignedBackend() // if the connection stayed reserved for this client, no waiting session could get it
+	s.source.ReleaseHome(s.pid) // if the connection stayed reserved for this client, no waiting session could get it
 	var state byte
 	err := s.relay.Silently(func() error {
 		_, err := s.relay.Value("DISCARD ALL")

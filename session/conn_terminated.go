@@ -40,7 +40,7 @@ const serverUpCheckTimeout = 5 * time.Second
 func (s *session) serverStillUp() bool {
 	c := s.held.Conn
 	address := s.srv.board.View().Nodes[c.Node].Address
-	login := s.connSpec.login
+	login := s.source.Spec.Login
 	login.Verify = s.srv.watcher.Verifier(c.Node)
 	login.Params = nil
 	up := false

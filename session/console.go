@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/console"
 	"github.com/lsnproxy/lsnproxy/internal/greeting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -20,7 +21,7 @@ func (s *session) serveConsole(startup wire.Startup) error {
 		}
 	}
 	s.dedicatedTask = true // shutdown must wake this task to end it
-	s.connSpec = &connSpec{login: backend.Login{Database: startup.Database, User: startup.User}}
+	s.source.Spec = &checkout.Spec{Login: backend.Login{Database: startup.Database, User: startup.User}}
 	if err := s.srv.registerSession(s, Policy{}, startup.Version >= wire.Version32); err != nil {
 		return err
 	}

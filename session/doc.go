@@ -51,10 +51,10 @@
 //  2. Package login authenticates the client.
 //  3. admitClient sends console and replication clients to serveConsole and serveReplication. For other clients it
 //     calls startSession, which does the remaining steps.
-//  4. initConnSpec records which server connections the session may use.
+//  4. SetLogin records which server connections the session may use.
 //  5. Resolve has a server check the client's startup settings, and gets the parameters that the
 //     server reports. Both results are cached.
-//  6. assignBackendToClient picks a home connection if the pool has room. Server.registerSession applies the client limits
+//  6. AssignHome picks a home connection if the pool has room. Server.registerSession applies the client limits
 //     of the database and the role, and creates the cancel key.
 //  7. appendLoginResponse builds the messages from AuthenticationOk to ReadyForQuery.
 //
@@ -82,7 +82,7 @@
 //  1. dispatchBatch calls serveWrite for a batch that no follower may run. Later batches of the same transaction go
 //     through serveOnHeldConn.
 //  2. acquireLeaderConnForBatch waits until the leader shows what the session has read on followers (AwaitLeader).
-//     It then acquires a connection under the write lease (acquireLeaderConn) and calls SyncSettings.
+//     It then acquires a connection under the write lease (AcquireLeader) and calls SyncSettings.
 //  3. runBatch sends the batch. If the batch is known to commit and the token is delivered inline,
 //     queueFollowUpQueries appends a call for the leader's insert LSN.
 //  4. finishBatch calls updateToken, which makes that LSN the session's token. If the LSN is not fetched,

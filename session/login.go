@@ -21,9 +21,8 @@ type clientIdentity struct {
 	pid       uint32 // the process ID sent to the client in BackendKeyData
 	cancelKey string // the secret key sent to the client in BackendKeyData
 
-	db       *database
-	user     *userState
-	connSpec *connSpec
+	db   *database
+	user *userState
 }
 
 // handleLogin runs the start-up phase of the protocol ("Start-up" in the PostgreSQL manual) up to

@@ -51,11 +51,11 @@ type sessionHost struct {
 
 func (h sessionHost) ReadMore() error { return h.handshake.Read() }
 func (h sessionHost) OnAnyNode(connect func(node int) error) error {
-	return h.s.connectToAnyNodeWithRetry(connect)
+	return h.s.checkout.OnAnyNode(connect)
 }
 
 func (h sessionHost) OnLeader(connect func(node int) error) error {
-	return h.s.connectToLeaderWithRetry(connect)
+	return h.s.checkout.OnLeader(connect)
 }
 
 // newLoginAttempt returns the login attempt for a startup packet. It fails if the startup parameter

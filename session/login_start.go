@@ -1,14 +1,10 @@
 package session
 
 import (
-	"errors"
-
 	"github.com/lsnproxy/lsnproxy/backend"
-	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/greeting"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -40,35 +36,37 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 		greeting.AddHostToApplicationName(settings, c.Address())
 	}
 	startup.Params = rest
-	s.initConnSpec(s.backendLogin(startup, c))
-	s.connSpec.clientUser = c.ClientUser
+	s.source.SetLogin(s.backendLogin(startup, c))
+	s.source.Spec.ClientUser = c.ClientUser
 	found, err := c.Account()
 	if err != nil {
 		return err
 	}
 	account := greeting.CacheOf(found)
-	s.connSpec.minDialTime, s.connSpec.closedHomes = account.ChangedAt, &account.Closed
+	s.source.Spec.MinDialTime, s.source.Spec.ClosedHomes = account.ChangedAt, &account.Closed
 	if account.HasLoginTriggers { // login triggers must run on a connection opened for this login
-		s.connSpec.minDialTime = topology.Now()
+		s.source.Spec.MinDialTime = topology.Now()
 	}
 	if !account.MayLogIn {
-		if err := c.ProbeLogin(s.connSpec.login); err != nil {
+		if err := c.ProbeLogin(s.source.Spec.Login); err != nil {
 			return err
 		}
 	}
-	resolver := greeting.Resolver{Cache: account, Login: &s.connSpec.login, Fingerprint: &s.connSpec.fingerprint, Servers: (*greetingServers)(s), Recheck: s.srv.auth.RecheckInterval()}
+	resolver := greeting.Resolver{Cache: account, Login: &s.source.Spec.Login, Fingerprint: &s.source.Spec.Fingerprint, Servers: (*greetingServers)(s), Recheck: s.srv.auth.RecheckInterval()}
 	g, startupSettings, err := resolver.Resolve(settings, params)
 	if err != nil {
 		return err
 	}
 	if account.MayLogIn && !account.HasLoginTriggers { // in the other cases a server has just accepted this login, so no recheck is needed
-		if err := c.VerifyServerAcceptsLogin(found, s.connSpec.login, s.connSpec.fingerprint); err != nil {
+		if err := c.VerifyServerAcceptsLogin(found, s.source.Spec.Login, s.source.Spec.Fingerprint); err != nil {
 			return err
 		}
 	}
-	s.internConnSpec()
-	if err := s.assignBackendToClient(); err != nil {
-		return err
+	s.source.Share(s.loopState.connSpecs)
+	if !s.srv.noHomeConns.Load() {
+		if s.pid, err = s.checkout.AssignHome(s.handleHomeConnLost); err != nil {
+			return err
+		}
 	}
 	if err := s.srv.registerSession(s, policy, startup.Version >= wire.Version32); err != nil {
 		return err
@@ -77,7 +75,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	s.settings.Syntax, s.settings.Current = o.Syntax, o.Settings
 	s.cacheDerivedSettings(o.ParseContext)
 	s.poolMode = policy.Mode
-	s.db, s.user = s.srv.getOrCreateDatabaseState(s.connSpec.login)
+	s.db, s.user = s.srv.getOrCreateDatabaseState(s.source.Spec.Login)
 	s.statements = prepared.NewSet(s.db.statements)
 	s.connectRequestState()
 	if at := int64(account.ChangedAt); account.Altered && at > s.user.alteredAt.Load() {
@@ -117,37 +115,15 @@ func (s *session) appendLoginResponse(buf []byte, o *greeting.Client) []byte {
 	return wire.AppendReadyForQuery(buf, wire.Idle)
 }
 
-// connectToAnyNodeWithRetry calls connect with the index of a usable node, preferably the leader. It retries for
-// up to LeaderWait while the node is unreachable.
-func (s *session) connectToAnyNodeWithRetry(connect func(node int) error) error {
-	deadline := wait.After(s.srv.options().LeaderWait)
-	for {
-		hasUsableNode := func(v *topology.View) bool { return login.PickLeaderOrFollower(v) != noNode }
-		if !s.waiter.ForView(wait.LeaderSample, hasUsableNode, deadline) {
-			return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is available"})
-		}
-		err := connect(login.PickLeaderOrFollower(s.srv.board.View()))
-		if err == nil {
-			return nil
-		}
-		if !clienterr.IsUnreachable(err) && !errors.Is(err, errLeaderChanged) || wait.HasPassed(deadline) {
-			return clienterr.FromConnect(err)
-		}
-		if s.waiter.Sleep(leaderRetryDelay); s.srv.closing.Load() {
-			return errProxyShuttingDown
-		}
-	}
-}
-
 // greetingServers implements greeting.Servers.
 type greetingServers session
 
 func (g *greetingServers) WithAnyConn(use func(*backend.Conn) error) error {
-	return (*session)(g).withAnyConn(use)
+	return g.checkout.WithAnyConn(use)
 }
 
 func (g *greetingServers) AwaitLeader() bool {
-	_, err := (*session)(g).awaitLeaderUntil(wait.After(g.srv.options().LeaderWait))
+	_, err := g.checkout.AwaitLeaderUntil(wait.After(g.srv.options().LeaderWait))
 	return err == nil
 }
 

@@ -1,27 +1,11 @@
 package session
 
-import (
-	"github.com/lsnproxy/lsnproxy/internal/stats"
-	"github.com/lsnproxy/lsnproxy/pool"
-)
+import "github.com/lsnproxy/lsnproxy/internal/stats"
 
 // Nodes can be added and removed while sessions are open. A removed node gets no new work, like a
 // node that is down. Work in progress continues: a transaction runs to its end, and a pinned
 // session keeps its connection until it is unpinned. The pool closes the connections as they are
 // released.
-
-// poolGroup returns the pool's group of connections to a node for the session's database and role.
-func (s *session) poolGroup(node int) *pool.Group {
-	a := s.connSpec
-	for len(a.groups) <= node {
-		a.groups = append(a.groups, nil)
-	}
-	if g := a.groups[node]; g == nil || g.Forgotten() {
-		login := &a.login
-		a.groups[node] = s.srv.pool.Group(pool.Key{Node: node, Database: login.Database, User: login.User, DBName: login.DBName}, s.srv.board.View().Nodes[node].Address)
-	}
-	return a.groups[node]
-}
 
 // Forget drops all state about a removed node, so that its number can be reused. It returns false
 // if connections to the node remain. It waits for every event loop, so it must not be called from
@@ -63,7 +47,7 @@ func (ls *loopState) forgetNode(node int) bool {
 // leader.
 func (ls *loopState) wakeSessionsWaitingForFormerLeader() {
 	for x := range ls.sessions {
-		if x.held.Conn == nil && x.waitsForFormerLeader() {
+		if x.held.Conn == nil && x.source.WaitsForFormerLeader() {
 			x.waiter.Wake()
 		}
 	}

@@ -26,7 +26,7 @@ var serverShutdownError = wire.Error{Code: sqlstate.AdminShutdown, Message: "ter
 func (ls *loopState) closeIdleConnsToNode(node int) {
 	for x := range ls.sessions {
 		switch {
-		case x.held.Conn == nil && x.waitsForFormerLeader():
+		case x.held.Conn == nil && x.source.WaitsForFormerLeader():
 			x.waiter.Wake()
 		case x.held.Conn != nil && x.held.Conn.Node == node && x.relay.CloseCause == nil && !x.isBusy() && !x.txn.IsOpen():
 			x.interruptConn(errServerShuttingDown)

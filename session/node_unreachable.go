@@ -4,10 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
-	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -58,22 +56,4 @@ func (s *session) canRetryReadElsewhere(v *topology.View) bool {
 func isUnresponsiveServerError(err error) bool {
 	lost, ok := errors.AsType[*relay.ConnLostError](err)
 	return ok && lost.Cause == errServerUnresponsive
-}
-
-// useWhileReachable calls use with a connection that the session has acquired but does not hold as
-// s.held.Conn. It closes the connection if the node becomes unreachable before use returns.
-func (s *session) useWhileReachable(c *backend.Conn, use func(*backend.Conn) error) error {
-	node, inUse := c.Node, true
-	wait := s.srv.watcher.Await(lagwatch.Need{Node: noNode}, func(v *topology.View) bool { return v.Nodes[node].Unreachable != 0 }, func() {
-		s.postToLoop(func() {
-			if inUse {
-				_ = c.Net.Close() // closing wakes the session
-			}
-		})
-	})
-	defer func() {
-		inUse = false
-		wait.Cancel()
-	}()
-	return use(c)
 }

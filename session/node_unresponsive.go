@@ -102,7 +102,7 @@ func (ls *loopState) closeUnresponsiveConns(node int) {
 	now := topology.Now()
 	for x := range ls.sessions {
 		v := x.srv.board.View()
-		if x.held.Conn == nil && int(x.queuedForLeader) == node && v.Nodes[node].Unreachable != 0 {
+		if x.held.Conn == nil && x.source.WaitsFor(node) && v.Nodes[node].Unreachable != 0 {
 			x.waiter.Wake()
 		}
 		if x.held.Conn == nil || x.held.Conn.Node != node || x.relay.CloseCause != nil || !x.shouldAbandonServerConn(v, now) {

@@ -3,7 +3,7 @@ package session
 // cleanUpAfterBatch resets the per-batch state.
 func (s *session) cleanUpAfterBatch() {
 	s.out.SettingsDenied = false
-	s.releaseReservedConn()
+	s.checkout.ReleaseReserved()
 	s.finishSteps()
 	clear(s.req.Steps)
 	s.req.Reset()

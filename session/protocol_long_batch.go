@@ -19,7 +19,7 @@ func (s *session) prepareFollowerTxnForCutBatch(b *request.Batch) error {
 	splittable := b.Size > 0 && !(b.Class.Multi && b.Class.MayEndTransaction())
 	// A split between Bind and Execute would keep the transaction from moving later, so the leader is the
 	// safer place then too. But a read must not wait for the leader's pool.
-	if s.txn.Status() == wire.InTx && (!splittable || s.req.UnexecutedPortals > 0 && !s.mustWaitForLeaderConn() || !s.req.MaySplit(b, true)) {
+	if s.txn.Status() == wire.InTx && (!splittable || s.req.UnexecutedPortals > 0 && !s.source.MustWaitForLeader(s.settings.Current) || !s.req.MaySplit(b, true)) {
 		if movable, err := s.canMoveTxn(b); err != nil {
 			return err
 		} else if movable {
@@ -52,7 +52,7 @@ func (s *session) mustSplitFollowerTxnBatch(b *request.Batch, typ byte, size int
 		return false
 	}
 	endsTxn := s.held.Conn != nil && (b.LastKind == route.Commit || b.LastKind == route.Rollback)
-	if !endsTxn && !s.mustWaitForLeaderConn() {
+	if !endsTxn && !s.source.MustWaitForLeader(s.settings.Current) {
 		return false
 	}
 	if sqltext.IsRead(b.Class.Kind) {

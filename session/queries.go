@@ -74,7 +74,7 @@ func (s *session) recordQueryStats() {
 func (s *session) recordShortcutQuery() {
 	r, took := &s.shortcut.read, s.loop.Clock()-s.requestStart
 	e := s.loopState.counts.Queries.EntryFor(&querystats.Statement{
-		Database: s.connSpec.login.Database, Text: r.Text, Syntax: s.settings.Syntax, Fingerprint: r.Fingerprint, Class: r.Class, Catalog: s.db.CatalogOrBuiltin(),
+		Database: s.source.Spec.Login.Database, Text: r.Text, Syntax: s.settings.Syntax, Fingerprint: r.Fingerprint, Class: r.Class, Catalog: s.db.CatalogOrBuiltin(),
 	})
 	if e = s.recordQuery(e, took, true); s.isSlow(took) {
 		s.logSlowQuery(e, took, 1, false)
@@ -114,5 +114,5 @@ func (s *session) logSlowQuery(e *querystats.Entry, took time.Duration, count in
 		node = nodes[s.lastRoute.node].Address
 	}
 	s.srv.log.Info("slow query", "duration", took.Round(time.Microsecond), "fingerprint", e.Fingerprint.String(), "query", e.Text,
-		"statements", count, "failed", failed, "node", node, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", e.Database)
+		"statements", count, "failed", failed, "node", node, "client", s.clientAddrForLog(), "user", s.source.Spec.ClientName(), "database", e.Database)
 }

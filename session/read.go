@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -53,7 +54,7 @@ func (t *readAttempts) next() readAttempts {
 // read fails because of the node and no part of the response has reached the client, it is retried
 // on another node.
 func (s *session) serveRead(b *request.Batch) error {
-	s.readConflicted = s.req.HadRecoveryConflict()
+	s.req.Conflicted = s.req.HadRecoveryConflict()
 	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
@@ -93,14 +94,14 @@ func (s *session) acquireConnForRead(b *request.Batch, r *routeDecision, t *read
 			return false, err
 		}
 	}
-	s.setReadAcquireOptions(r)
-	conn, group, err := s.acquireConn(r.node, r.onLeader)
-	s.clearReadAcquireOptions()
+	s.checkout.SetReadOptions(r.node, r.onLeader, r.why, s.req.Conflicted)
+	conn, group, err := s.checkout.Acquire(r.node, r.onLeader)
+	s.checkout.ClearReadOptions()
 	switch {
 	case errors.Is(err, errLeaderChanged):
 		return false, nil
 	case err != nil:
-	case r.onLeader && (!s.recordLeaderEpoch(r.node) || s.held.Epoch != epoch):
+	case r.onLeader && (!s.checkout.RecordEpoch(r.node) || s.held.Epoch != epoch):
 		group.Release(conn)
 		return false, nil
 	default:
@@ -161,7 +162,7 @@ func (s *session) handleAcquireError(node, attempt int, err error) error {
 		return clienterr.FromConnect(err)
 	}
 	if node == v.Leader {
-		if s.waiter.Sleep(leaderRetryDelay); s.mustStopForShutdown() {
+		if s.waiter.Sleep(checkout.RetryDelay); s.mustStopForShutdown() {
 			return errProxyShuttingDown
 		}
 	}
@@ -211,7 +212,7 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	}
 	c.ResetForRetry()
 	if conflict {
-		s.readConflicted = true
+		s.req.Conflicted = true
 		s.req.RecordRecoveryConflict()
 		if t.markNodeFailed(r.node); placement.HasConflictFreeFollower(s.srv.board.View(), t.failedNodes) {
 			return

@@ -45,7 +45,7 @@ func (s *session) recordDryRun(b *request.Batch) {
 		s.dryRunTxn = dryRunOnLeader
 	}
 	onFollower := s.dryRunTxn != dryRunOnLeader
-	key := stats.AdviceKey{Database: s.connSpec.login.Database, Reason: b.Class.Reason}
+	key := stats.AdviceKey{Database: s.source.Spec.Login.Database, Reason: b.Class.Reason}
 	if !onFollower && sqltext.IsRead(b.Class.Kind) {
 		key.Why = s.dryRunLeaderOnlyReason()
 		if inTxn {

@@ -39,15 +39,15 @@ func (c *clusterFacts) PositionForTables(at lsn.Position, tables *route.Footprin
 type sessionPools session
 
 func (p *sessionPools) Load(node int) placement.Load {
-	g := (*session)(p).poolGroup(node)
+	g := p.source.Group(node)
 	if node == p.srv.board.View().Leader {
 		return placement.Load(g.FallbackLoad())
 	}
 	return placement.Load(g.Load())
 }
 
-func (p *sessionPools) IsLeaderFull() bool { return (*session)(p).mustWaitForLeaderConn() }
+func (p *sessionPools) IsLeaderFull() bool { return p.source.MustWaitForLeader(p.settings.Current) }
 
 func (p *sessionPools) HasRoomForOverflow(leader int) bool {
-	return (*session)(p).poolGroup(leader).HasRoomForOverflow()
+	return p.source.Group(leader).HasRoomForOverflow()
 }

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/request"
@@ -35,7 +36,7 @@ func (s *session) describeRead() readplan.Read {
 	return readplan.Read{
 		Shared: &s.srv.reads, Cluster: &s.cluster, Pools: (*sessionPools)(s), Options: s.srv.options().readOptions(),
 		Memory: &s.token.Memory, Affinity: &s.affinity, Policy: s.policy.Current,
-		MayWriteLater: s.txn.MayWriteLater(), FollowersOnly: s.readOnly, NoCatalog: s.db.Catalog() == nil, Conflicted: s.readConflicted,
+		MayWriteLater: s.txn.MayWriteLater(), FollowersOnly: s.readOnly, NoCatalog: s.db.Catalog() == nil, Conflicted: s.req.Conflicted,
 	}
 }
 
@@ -60,11 +61,11 @@ func (s *session) chooseNodeForAttempt(b *request.Batch, t *readAttempts) (route
 
 // chooseNode plans a read and waits as the plan says.
 func (s *session) chooseNode(read *readplan.Read) (routeDecision, error) {
-	if q := &s.readQueue; q.placeAgain {
-		q.placeAgain = false
+	if q := &s.checkout.Options; q.PlaceAgain {
+		q.PlaceAgain = false
 		s.plan.Requeue(read, topology.Now())
 	} else {
-		*q = readQueue{}
+		*q = checkout.Options{}
 		s.plan.Start(read, topology.Now())
 	}
 	for {
@@ -114,7 +115,7 @@ func (s *session) applyDecision(v *topology.View, d *readplan.Decision) (r route
 			Hint:   "Increase lsnproxy.wait, choose another lsnproxy.consistency, or set lsnproxy.fallback to leader.",
 		}
 	default:
-		r.node, err = s.awaitLeader(wait.After(s.srv.options().LeaderWait))
+		r.node, err = s.checkout.AwaitLeader(wait.After(s.srv.options().LeaderWait))
 		r.onLeader, r.view = true, s.srv.board.View()
 	}
 	return r, err

@@ -87,7 +87,7 @@ func (s *session) shortcutEligible() bool {
 // shutdown, take-over or pause is pending.
 func (s *session) canContinueNormally() bool {
 	return !s.checkingTermination && !s.terminated && !s.client.HungUp() && !s.srv.drainUrgent.Load() && s.srv.successor.Load() == nil &&
-		!s.srv.barrier.blocksRequest(s.connSpec.login.Database, true)
+		!s.srv.barrier.blocksRequest(s.source.Spec.Login.Database, true)
 }
 
 // cancelledOrHungUp reports whether the client has cancelled the statement or closed its side of
@@ -98,7 +98,7 @@ func (s *session) cancelledOrHungUp() bool { return s.waiter.Cancelled || s.clie
 // statement for which a follower could be chosen without waiting.
 func (s *session) readShortcutRequest() bool {
 	s.front.TryRead()
-	s.policy.Current, s.waiter.Cancelled, s.readConflicted, s.briefUse = s.policy.Session, false, false, false
+	s.policy.Current, s.waiter.Cancelled, s.req.Conflicted, s.source.Brief = s.policy.Session, false, false, false
 	catalog := s.db.Catalog()
 	s.reuse.CatalogID = catalog.ID()
 	if !s.shortcut.read.Match(&s.front.In, &s.settings, &s.statements, catalog, s.db.ChangeCount()) || s.srv.blocked.Has(s.shortcut.read.Fingerprint) || !s.chooseFollowerNoWait() {
@@ -135,7 +135,7 @@ func (s *session) chooseFollowerNoWait() bool {
 // tryAcquireConn acquires a connection to the chosen follower. It returns false if none is
 // available without waiting.
 func (s *session) tryAcquireConn() bool {
-	g, request := s.poolGroup(s.shortcut.route.node), s.poolRequest()
+	g, request := s.source.Group(s.shortcut.route.node), s.source.Request(s.settings.Current)
 	c := g.TryAcquire(s.loop, &request)
 	if c == nil {
 		return false

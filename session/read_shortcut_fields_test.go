@@ -33,15 +33,15 @@ func shortcutNonGuards(s *session) map[string][]any {
 		},
 		"changed by a reload, which the guard on the configuration detects": {&s.poolMode, &s.policy.Base},
 		"used or updated by the shortcut as by a task": {
-			&s.connSpec, &s.readOnly, &s.policy.Current, &s.policy.Session, &s.token.Memory, &s.token.FollowerRead, &s.readConflicted,
-			&s.token.TracksReads, &s.affinity, &s.held.Conn, &s.held.Group, &s.held.OnLeader, &s.briefUse,
-			&s.home.conn, &s.home.group, &s.settings.Current, &s.statements, &s.excessBytes, &s.traffic,
+			&s.source.Spec, &s.readOnly, &s.policy.Current, &s.policy.Session, &s.token.Memory, &s.token.FollowerRead, &s.req.Conflicted,
+			&s.token.TracksReads, &s.affinity, &s.held.Conn, &s.held.Group, &s.held.OnLeader, &s.source.Brief,
+			&s.source.Home, &s.source.HomeGroup, &s.settings.Current, &s.statements, &s.excessBytes, &s.traffic,
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.waiter.Cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
 			&s.settings.InTxn, &s.held.Epoch, &s.held.Unresolved, &s.req.portalPurposes, &s.dryRunTxn,
 		},
-		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.req.DefaultsUse, &s.hungUpAt, &s.hangUpProbed},
+		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.source.queuedForLeader, &s.req.DefaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
 			&s.held.SequenceClaim, &s.held.DDLCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
 		},
@@ -87,7 +87,7 @@ func TestShortcutGuards(t *testing.T) {
 	for i := range shortcutGuards(new(session)) {
 		s := &session{srv: new(Server), client: new(reactor.Conn)}
 		s.srv.config.Store(new(activeConfig))
-		s.db, s.config, s.settings.Syntax, s.connSpec = new(database), s.srv.options(), sqltext.DefaultSyntax, emptyConnSpec
+		s.db, s.config, s.settings.Syntax, s.source.Spec = new(database), s.srv.options(), sqltext.DefaultSyntax, checkout.emptySpec
 		if !s.shortcutEligible() || !s.canContinueNormally() {
 			t.Fatal("an ordinary session is not eligible for the shortcut")
 		}

@@ -3,7 +3,7 @@ package session
 import (
 	"strings"
 
-	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/greeting"
 	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -49,8 +49,8 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 			Hint: "Increase replication.max_connections in the proxy's configuration.",
 		}
 	}
-	s.connSpec = &connSpec{login: s.backendLogin(startup, c)}
-	conn, err := s.dialLeader(s.connSpec.login)
+	s.source.Spec = &checkout.Spec{Login: s.backendLogin(startup, c)}
+	conn, err := s.checkout.DialLeader(s.source.Spec.Login)
 	if err != nil {
 		return err
 	}
@@ -66,18 +66,4 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	s.logConnect()
 	s.front.Pipe(conn.Net, s.appendLoginResponse(nil, greeting.New(conn.Params).ForClient(nil)), srv.closing.Load)
 	return errSessionEnded
-}
-
-// dialLeader opens a connection to the leader outside the pool. If no leader is reachable, it waits
-// for one until the timeout Options.LeaderWait expires.
-func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error) {
-	err = s.connectToLeaderWithRetry(func(node int) (err error) {
-		conn, err = s.srv.pool.Dial(s.waiter.Task, node, s.srv.board.View().Nodes[node].Address, login)
-		if err == nil && !s.recordLeaderEpoch(node) {
-			conn.Close()
-			err = errLeaderChanged
-		}
-		return err
-	})
-	return conn, err
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/cancel"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
@@ -124,6 +125,7 @@ type Server struct {
 	serverStats       // stats_counters.go: event counters
 	sharedConsistency // read_placement.go: what all sessions know about the leader's commits
 	barrier           pauseBarrier
+	sources           checkout.Cluster
 	peerClients       PeerClients // nil if there are no other proxies
 	cutover           cutoverState
 	rejectedSettings  clientsettings.Rejections
@@ -171,7 +173,7 @@ type loopState struct {
 	handOversInFlight int             // sessions being handed over to the new process
 	freeRequestStates []*requestState // free list of request states
 	requests          request.Loop
-	connSpecs         connSpecCache
+	connSpecs         checkout.SpecCache
 	speculationBudget readplan.SpeculationBudget
 
 	freeSimulatedReads []*simulatedRead // free list of the simulated reads of dry-run mode (read_dry_run.go)
@@ -186,7 +188,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	for _, l := range engine.Loops() {
 		ls := &loopState{
 			loop: l, sessions: make(map[*session]struct{}), counts: stats.NewLoop(maxNodes),
-			connSpecs:   make(connSpecCache),
+			connSpecs:   make(checkout.SpecCache),
 			pendingAuth: handshake.Pending{Total: &s.numPendingAuth, Dropped: &s.counters.StrangersDropped},
 		}
 		ls.requests = request.Loop{Queries: &ls.counts.Queries, Blocked: &s.blocked}
@@ -210,6 +212,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	})
 	s.watchDatabases()
 	s.auth = s.newAuthenticator(&o)
+	s.sources = checkout.Cluster{Pool: p, Board: board, Watcher: watch, Auth: s.auth}
 	s.standbyChecker = newStandbyChecker(s)
 	s.background.Add(3)
 	go s.fenceLoop()     // exits when s.ctx is cancelled; Close waits for it
@@ -275,10 +278,11 @@ func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	x := &session{srv: s, loopState: ls, loop: ls.loop, client: client}
 	x.waiter.Cluster, x.held.Counters = &s.cluster, &s.counters
-	x.connSpec = emptyConnSpec
+	x.source = checkout.NewSource(&s.sources, x.shouldStopWaiting)
+	x.affinity.Seed = randomSeed()
 	policy := &s.options().Policy
 	x.policy.Current, x.policy.Base, x.policy.Session = policy, policy, policy
-	x.token = token.New(&s.tokens, (*tokenSession)(x))
+	x.token = token.New(&s.tokens, (*host)(x))
 	x.traffic = ls.counts.TrafficFor("")
 	x.connectedAt = time.Now()
 	client.OnHangUp(x.handleClientHangUp)

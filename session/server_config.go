@@ -1,10 +1,6 @@
 package session
 
-import (
-	"slices"
-
-	"github.com/lsnproxy/lsnproxy/route"
-)
+import "github.com/lsnproxy/lsnproxy/route"
 
 // activeConfig is an immutable snapshot of the server's Options. Configure replaces it, and each
 // session switches to the new one between transactions.
@@ -32,7 +28,7 @@ func (s *Server) Configure(o Options) {
 // applyConfig switches the session to the configuration o. Read policy variables that the client
 // has set stay in effect.
 func (s *session) applyConfig(o *activeConfig) {
-	login := &s.connSpec.login
+	login := &s.source.Spec.Login
 	p := s.effectivePolicy(o, login.Database, login.User)
 	secret := login.Secret
 	// the password of the configured ServerUser may have changed; the session's role itself never
@@ -41,11 +37,7 @@ func (s *session) applyConfig(o *activeConfig) {
 		secret = s.srv.auth.ServerSecret(login.User, p.loginPolicy())
 	}
 	s.config = o
-	if login.TLS != o.Monitor.TLS || login.Secret != secret {
-		own := *s.connSpec
-		own.login.TLS, own.login.Secret, own.groups = o.Monitor.TLS, secret, slices.Clone(own.groups)
-		s.connSpec = s.loopState.connSpecs.intern(&own)
-	}
+	s.source.SetCredentials(o.Monitor.TLS, secret, s.loopState.connSpecs)
 	s.readOnly = p.ReadOnly
 	s.poolMode = p.Mode
 	if s.poolMode != ModeSession {

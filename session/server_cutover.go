@@ -103,7 +103,7 @@ func (s *Server) testLoginsOnNewPrimary(ctx context.Context, to Cutover) error {
 	}
 	logins := make(map[key]struct{})
 	s.forEachSession(func(x *session) {
-		if l := &x.connSpec.login; x.db != nil && !x.dedicatedTask {
+		if l := &x.source.Spec.Login; x.db != nil && !x.dedicatedTask {
 			logins[key{l.User, l.OnServers(), l.Secret}] = struct{}{}
 		}
 	})

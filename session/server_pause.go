@@ -365,7 +365,7 @@ func (s *Server) countBusySessions(database string) int {
 // inDatabase reports whether the session is open and connected to database. The name "" matches
 // every database.
 func (s *session) inDatabase(database string) bool {
-	return !s.ended && (database == "" || s.connSpec.login.Database == database)
+	return !s.ended && (database == "" || s.source.Spec.Login.Database == database)
 }
 
 // sumOverLoops runs f on each event loop in turn and returns the sum of the results.

@@ -2,9 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/request"
-	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // A write pause lets the leader be switched while reads continue. A request that may write, or that
@@ -53,7 +51,7 @@ func (s *session) waitIfWritesPaused() error {
 		// Also wait for a pause of the whole database that begins in the meantime, because such a
 		// pause can complete while this session is blocked here.
 		err := s.waitWhileBlocked(true, func() bool {
-			return barrier.writesPaused.Load() || barrier.blocksRequest(s.connSpec.login.Database, s.held.Conn == nil)
+			return barrier.writesPaused.Load() || barrier.blocksRequest(s.source.Spec.Login.Database, s.held.Conn == nil)
 		})
 		if err != nil {
 			return err
@@ -94,16 +92,4 @@ func (s *session) delayLeaderReadIfWritesPaused(b *request.Batch, t *readAttempt
 // time out, because the pause cannot complete until that request ends.
 func (s *session) shouldKeepWaitingForLeader() bool {
 	return s.srv.WritesPaused() && !s.mayWrite && !s.cancelledOrHungUp() && !s.srv.isStopping()
-}
-
-// awaitLeader waits until there is a leader that this proxy may write to, and returns its node
-// index. It fails if the client cancels, and at the deadline unless writes are paused.
-func (s *session) awaitLeader(deadline topology.Instant) (int, error) {
-	for {
-		node, err := s.awaitLeaderUntil(deadline)
-		if err == nil || !s.shouldKeepWaitingForLeader() {
-			return node, err
-		}
-		deadline = wait.After(max(s.srv.options().LeaderWait, leaderRetryDelay))
-	}
 }

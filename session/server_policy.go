@@ -59,7 +59,7 @@ type clientLimitKey struct {
 }
 
 func clientLimitKeys(x *session) (database, user clientLimitKey) {
-	return clientLimitKey{name: x.connSpec.login.Database}, clientLimitKey{isUser: true, name: x.connSpec.login.User}
+	return clientLimitKey{name: x.source.Spec.Login.Database}, clientLimitKey{isUser: true, name: x.source.Spec.Login.User}
 }
 
 // incrementClientCountsLocked counts a client toward the limits of its database and role. If a limit is

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/cancel"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
@@ -19,11 +20,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
-	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -49,18 +48,13 @@ type session struct {
 	settings       clientsettings.State
 	serverTimeouts serverTimeouts
 	held           held.State
-	home           homeConn
+	source         checkout.Source
 	config         *activeConfig // the configuration that the session currently uses
 	policy         variable.Policies
 	token          token.Tracker
 	affinity       readplan.Affinity
 	txn            txn.Txn
 	statements     prepared.Set
-
-	queuedForLeader   int32       // index of the leader node while the session waits for a connection to it; otherwise noNode
-	readConflicted    bool        // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
-	briefUse          bool        // the next connection that the session acquires will be released after one response
-	shouldStopWaiting func() bool // reports whether to stop waiting for a pooled connection
 
 	runState
 	*requestState               // session_request_state.go: nil while the client is idle
@@ -76,23 +70,6 @@ type runState struct {
 	noCursorBuffering bool           // the proxy failed to buffer the rows of one of the session's cursors (cursor_buffer.go)
 	noHandOver        bool           // the session must not be handed over to another process
 	dryRunTxn         dryRunLocation // where the transaction would run if dry-run mode were off (read_dry_run.go)
-}
-
-// routeDecision records where a statement ran and why.
-type routeDecision struct {
-	node      int
-	onLeader  bool
-	why       placement.Why
-	reason    route.Reason
-	level     placement.Level
-	soleProxy bool // at consistency level auto, the leader was not queried because this is the only proxy
-
-	// The remaining fields are set for reads, and shown by SHOW lsnproxy.route.
-	requiredPos lsn.Position
-	waited      time.Duration
-	view        *topology.View // the cluster snapshot from which the node was chosen
-
-	cause *route.Cause // why the statement cannot run on a follower; nil for a read
 }
 
 // errSessionEnded ends a session without sending an error to the client.
@@ -212,7 +189,7 @@ func (s *session) close(err error) {
 		s.discardConn()
 	}
 	s.held.SetPins(route.PinNone)
-	s.releaseAssignedBackend()
+	s.source.ReleaseHome(s.pid)
 	s.client.OnReady(nil)
 	_ = s.client.Close()
 	if s.requestState != nil {
@@ -230,7 +207,7 @@ func (s *session) close(err error) {
 // setServerConn makes c the session's server connection until releaseConn or discardConn is called.
 func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
 	s.held.Conn, s.held.Group, s.held.OnLeader, s.relay.CloseCause = c, g, leader, nil
-	s.heldSince = s.loop.Clock()
+	s.relay.HeldSince = s.loop.Clock()
 	if !c.In.Attached() {
 		c.In.Attach(s.loop.Borrow())
 	}

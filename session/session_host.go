@@ -1,8 +1,14 @@
 package session
 
 import (
+	"cmp"
+	"time"
+
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/request"
+	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/token"
+	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -19,7 +25,7 @@ func (h *host) EndsBatchBefore(b *request.Batch, typ byte, size int) bool {
 }
 
 func (h *host) IsTxnForFollower() bool      { return (*session)(h).isTxnForFollower() }
-func (h *host) MustWaitForLeaderConn() bool { return (*session)(h).mustWaitForLeaderConn() }
+func (h *host) MustWaitForLeaderConn() bool { return h.source.MustWaitForLeader(h.settings.Current) }
 
 func (h *host) IsReadOnly() bool      { return h.readOnly }
 func (h *host) IsTerminated() bool    { return h.terminated }
@@ -36,7 +42,7 @@ func (h *host) ServerEndedSession(e *wire.Error) bool { return (*session)(h).ser
 
 func (h *host) MayForwardReady() bool       { return (*session)(h).canForwardReadyForQuery() }
 func (h *host) Variable(name string) string { return (*session)(h).variableValue(name) }
-func (h *host) CoverCommits() error { return (*session)(h).coverCommitsOfBatch() }
+func (h *host) CoverCommits() error         { return (*session)(h).coverCommitsOfBatch() }
 
 func (h *host) RecordExportedSnapshots(row []byte) { (*session)(h).recordExportedSnapshots(row) }
 
@@ -71,3 +77,33 @@ func (h *host) StopBufferingCursors() { h.noCursorBuffering = true }
 func (h *host) ServeNextBatch() error { return (*session)(h).serveNextBatch() }
 func (h *host) LastRoute() any        { return h.lastRoute }
 func (h *host) SetLastRoute(r any)    { h.lastRoute = r.(routeDecision) }
+
+func (h *host) Policy() *placement.Policy { return h.policy.Current }
+
+func (h *host) Waiter() *wait.Waiter { return &h.waiter }
+
+func (h *host) Options() token.Options { return h.srv.options().tokenOptions() }
+
+func (h *host) HasWriteLease(node int) bool { return h.srv.mayWriteTo(node) }
+
+func (h *host) IsFormerSystem(id uint64) bool { return h.srv.isFormerSystemID(id) }
+
+func (h *host) MustStop() bool { return (*session)(h).mustStopForShutdown() }
+
+func (h *host) LeaderWait() time.Duration               { return h.srv.options().LeaderWait }
+func (h *host) EpochIfWritable(node int) (uint64, bool) { return h.srv.leaderEpochIfWritable(node) }
+func (h *host) AreWritesPaused() bool                   { return h.srv.WritesPaused() }
+func (h *host) KeepsWaitingForLeader() bool             { return (*session)(h).shouldKeepWaitingForLeader() }
+func (h *host) IsClosing() bool                         { return h.srv.closing.Load() }
+func (h *host) IsGraceOver() bool                       { return h.srv.graceExpired.Load() }
+func (h *host) WithClusterState(e *wire.Error) *wire.Error {
+	return (*session)(h).addClusterStateToError(e)
+}
+
+func (h *host) SpareConnTimeout() time.Duration {
+	return cmp.Or(time.Duration(h.srv.spareWait.Load()), spareConnTimeout)
+}
+
+func (h *host) NeedsStartupSettings() bool {
+	return h.req.DefaultsUse == setting.ReadsDefaults && !(*session)(h).onShortcut()
+}

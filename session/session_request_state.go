@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/cursor"
 	"github.com/lsnproxy/lsnproxy/internal/frontend"
 	"github.com/lsnproxy/lsnproxy/internal/outbound"
@@ -16,16 +17,14 @@ import (
 // loop's free list at the first byte of a request, and returns it when the client is idle outside a
 // transaction. Most clients are idle, and this halves their memory.
 type requestState struct {
-	out   outbound.Queue
-	relay relay.Relay
-	reuse reuse.Guard
-	front frontend.Conn
-	requestTimes
+	out         outbound.Queue
+	relay       relay.Relay
+	reuse       reuse.Guard
+	front       frontend.Conn
 	shortcut    shortcutRead
 	plan        readplan.Plan // of the current read
 	cluster     clusterFacts  // for that plan
-	readQueue   readQueue
-	reserved    reservedConn
+	checkout    checkout.Checkout
 	req         request.Request
 	mayWrite    bool          // the request may write, and has passed the check for paused writes
 	hasExported bool          // the session has entries in its database's exportedSnapshots
@@ -69,7 +68,13 @@ func (s *session) connectRequestState() {
 	s.connectClient()
 	s.req.Deps = request.Deps{
 		Session: (*host)(s), Client: &s.front, Settings: &s.settings, Statements: &s.statements, Txn: &s.txn, Held: &s.held, Reuse: &s.reuse,
-		DB: s.reuse.DB, Loop: &s.loopState.requests, Database: s.connSpec.login.Database, Fingerprint: s.connSpec.fingerprint, PID: s.pid,
+		DB: s.reuse.DB, Loop: &s.loopState.requests, Database: s.source.Spec.Login.Database, Fingerprint: s.source.Spec.Fingerprint, PID: s.pid,
+	}
+	s.checkout.Deps = checkout.Deps{
+		Session: (*host)(s), Source: &s.source, Client: &s.front, Settings: &s.settings, Held: &s.held, Reuse: &s.reuse, LessBusyNode: (*queuedRead)(s),
+	}
+	if s.user != nil {
+		s.checkout.RoleAlteredAt = &s.user.alteredAt
 	}
 	s.out.Deps = outbound.Deps{
 		Session: (*host)(s), Request: &s.req, Client: &s.front, Settings: &s.settings, Statements: &s.statements, Txn: &s.txn, Held: &s.held,

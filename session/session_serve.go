@@ -73,7 +73,7 @@ func (s *session) serveNextBatch() error {
 // switches the session to the current configuration.
 func (s *session) awaitResumeAndApplyConfig() error {
 	s.startRequestTimer()
-	err := s.waitIfPaused(s.connSpec.login.Database, s.held.Conn == nil && (!s.txn.IsOpen() || s.txn.IsDeferred()))
+	err := s.waitIfPaused(s.source.Spec.Login.Database, s.held.Conn == nil && (!s.txn.IsOpen() || s.txn.IsDeferred()))
 	s.relay.LastInputAt = s.loop.Clock()
 	if o := s.srv.options(); o != s.config && !s.txn.IsOpen() {
 		s.applyConfig(o)
@@ -131,7 +131,7 @@ func (s *session) dispatchBatch(b *request.Batch) error {
 			return err
 		}
 	}
-	s.briefUse = s.onlyPreparesOrDescribes(b)
+	s.source.Brief = s.onlyPreparesOrDescribes(b)
 	s.req.FindDefaultsUse()
 	if b.Class.Reads != "" {
 		s.settings.RecordCustomReads(&s.db.customReads, b.Class.Reads)
@@ -256,7 +256,7 @@ func (s *session) mayEndWithProxySync(b *request.Batch) bool {
 	if !b.EndsWithFlush || s.held.OnLeader && b.Class.Multi && b.Class.MayEndTransaction() {
 		return false
 	}
-	return s.txn.Status() == wire.Failed || s.txn.Status() == wire.InTx && (!s.held.OnLeader && !s.readOnly || s.briefUse)
+	return s.txn.Status() == wire.Failed || s.txn.Status() == wire.InTx && (!s.held.OnLeader && !s.readOnly || s.source.Brief)
 }
 
 // recordRoute records, for SHOW lsnproxy.node, that a batch runs on the session's current server
@@ -322,7 +322,7 @@ func (s *session) acquireLeaderConnForBatch(b *request.Batch) (node int, err err
 		if err != nil {
 			return noNode, err
 		}
-		conn, group, node, err := s.acquireLeaderConn()
+		conn, group, node, err := s.checkout.AcquireLeader()
 		if err != nil {
 			return node, err
 		}

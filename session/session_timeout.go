@@ -66,12 +66,6 @@ var (
 	}
 )
 
-// requestTimes holds the timestamps, on the event loop's clock, that are used to enforce timeouts
-// and to list clients.
-type requestTimes struct {
-	heldSince time.Duration // when the session acquired the held connection
-}
-
 // Sessions are checked for timeouts at one tenth of the shortest timeout, but the interval stays
 // within these bounds.
 const (
@@ -124,7 +118,7 @@ func (s *Server) closeTimedOutSessions() time.Duration {
 			for x := range ls.sessions {
 				shortest = shorterTimeout(shortest, x.serverTimeouts.shortest())
 				if x.db != nil && !x.dedicatedTask { // a login has its own timeout
-					x.enforceTimeouts(o.timeoutsFor(x.connSpec.clientName()))
+					x.enforceTimeouts(o.timeoutsFor(x.source.Spec.ClientName()))
 				}
 			}
 		})
@@ -158,7 +152,7 @@ func (s *session) enforceTimeouts(t Timeouts) {
 			s.endIdleSession(e)
 		}
 	case t.Query > 0 && s.held.Conn != nil && s.servingRequest && !s.atBarrier && s.relay.CloseCause == nil:
-		if now-max(s.heldSince, s.relay.LastInputAt) >= t.Query {
+		if now-max(s.relay.HeldSince, s.relay.LastInputAt) >= t.Query {
 			s.srv.counters.QueryTimeouts.Add(1)
 			s.abortRequest(errQueryTimeout)
 		}
@@ -220,7 +214,7 @@ func (s *session) abortRequest(e *wire.Error) {
 // logTimeout logs that a timeout ends the session, if Logging.Errors is set.
 func (s *session) logTimeout(e *wire.Error) {
 	if s.srv.options().Logging.Errors {
-		s.srv.logLimiter.Warn(s.srv.log, time.Now(), e.Message, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(),
-			"database", s.connSpec.login.Database, "application_name", s.settings.Current.Of("application_name"))
+		s.srv.logLimiter.Warn(s.srv.log, time.Now(), e.Message, "client", s.clientAddrForLog(), "user", s.source.Spec.ClientName(),
+			"database", s.source.Spec.Login.Database, "application_name", s.settings.Current.Of("application_name"))
 	}
 }

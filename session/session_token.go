@@ -6,7 +6,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/token"
-	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -25,21 +24,6 @@ func (s *session) reportLostWrite(err error) error {
 	s.front.Out.AppendMessage(s.held.Conn, e.AppendNotice)
 	return s.relay.Flush() // send the warning now, because output that is still buffered is dropped if the read is retried
 }
-
-// tokenSession implements token.Session.
-type tokenSession session
-
-func (t *tokenSession) Policy() *placement.Policy { return t.policy.Current }
-
-func (t *tokenSession) Waiter() *wait.Waiter { return &t.waiter }
-
-func (t *tokenSession) Options() token.Options { return t.srv.options().tokenOptions() }
-
-func (t *tokenSession) HasWriteLease(node int) bool { return t.srv.mayWriteTo(node) }
-
-func (t *tokenSession) IsFormerSystem(id uint64) bool { return t.srv.isFormerSystemID(id) }
-
-func (t *tokenSession) MustStop() bool { return (*session)(t).mustStopForShutdown() }
 
 func (o *Options) tokenOptions() token.Options {
 	return token.Options{LeaderWait: o.LeaderWait, VisibilityTimeout: cmp.Or(o.Overtake, defaultVisibilityTimeout), IgnorePositions: o.IgnorePositions}

@@ -56,7 +56,7 @@ func (ls *loopState) listClients() []Client {
 	all := make([]Client, 0, len(ls.sessions))
 	for x := range ls.sessions {
 		c := Client{
-			User: x.connSpec.clientName(), Database: x.connSpec.login.Database,
+			User: x.source.Spec.ClientName(), Database: x.source.Spec.Login.Database,
 			PID: x.pid, Begun: x.connectedAt, State: x.stateName(), Token: x.srv.board.View().Token(x.token.Memory.Token()),
 		}
 		if a := x.client.RemoteAddr(); a != nil {
@@ -88,10 +88,10 @@ func (ls *loopState) listClients() []Client {
 		}
 		if x.held.Conn != nil {
 			c.Holds, c.Node, c.ServerPID, c.ServerBorn = true, x.held.Conn.Node, x.held.Conn.PID(), x.held.Conn.Born
-			c.ServerFile, c.ServerUser = x.held.Conn.Net.File(), x.connSpec.login.User
+			c.ServerFile, c.ServerUser = x.held.Conn.Net.File(), x.source.Spec.Login.User
 			c.ServerTLS = x.held.Conn.TLSInfo
 			if !x.dedicatedTask {
-				c.Held = ls.loop.Since(x.heldSince)
+				c.Held = ls.loop.Since(x.relay.HeldSince)
 			}
 		}
 		all = append(all, c)

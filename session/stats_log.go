@@ -43,7 +43,7 @@ func (s *session) logConnect() {
 	if s.settings.Current != nil { // console and replication sessions have no settings
 		name = s.settings.Current.Of("application_name")
 	}
-	s.srv.log.Info("client connected", "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", s.connSpec.login.Database,
+	s.srv.log.Info("client connected", "client", s.clientAddrForLog(), "user", s.source.Spec.ClientName(), "database", s.source.Spec.Login.Database,
 		"application_name", name, "tls", s.client.TLS() != nil)
 }
 
@@ -56,7 +56,7 @@ func (s *session) logDisconnect(clientErr *wire.Error) {
 	if clientErr != nil {
 		reason = clientErr.Message
 	}
-	s.srv.log.Info("client disconnected", "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", s.connSpec.login.Database,
+	s.srv.log.Info("client disconnected", "client", s.clientAddrForLog(), "user", s.source.Spec.ClientName(), "database", s.source.Spec.Login.Database,
 		"after", time.Since(s.connectedAt).Round(time.Millisecond), "why", reason)
 }
 
@@ -73,6 +73,6 @@ func (s *session) clientAddrForLog() string {
 func (s *session) logClientError(e *wire.Error) {
 	if s.srv.options().Logging.Errors && (strings.HasPrefix(e.Code, "53") || e.Code == sqlstate.CannotConnectNow || e.Code == sqlstate.InvalidCatalogName) {
 		s.srv.logLimiter.Warn(s.srv.log, time.Now(), "client refused: "+e.Message, "sqlstate", e.Code, "client", s.clientAddrForLog(),
-			"user", s.connSpec.clientName(), "database", s.connSpec.login.Database, "detail", strings.ReplaceAll(e.Detail, "\n", "; "))
+			"user", s.source.Spec.ClientName(), "database", s.source.Spec.Login.Database, "detail", strings.ReplaceAll(e.Detail, "\n", "; "))
 	}
 }

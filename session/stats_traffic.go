@@ -50,7 +50,7 @@ func (s *Server) Lately() []Traffic {
 
 // countLogin counts a login and attaches the session to its database's counters.
 func (s *session) countLogin() {
-	s.traffic = s.loopState.counts.TrafficFor(s.connSpec.login.Database)
+	s.traffic = s.loopState.counts.TrafficFor(s.source.Spec.Login.Database)
 	s.traffic.Logins++
 	s.connectClient()
 }

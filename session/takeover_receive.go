@@ -136,11 +136,11 @@ func (s *session) restoreState(p *sessionstate.State) error {
 		s.proxied = true
 		s.client.SetRemoteAddr(p.ProxiedAddr)
 	}
-	s.initConnSpec(login)
-	s.connSpec.clientUser = p.ClientUser
+	s.source.SetLogin(login)
+	s.source.Spec.ClientUser = p.ClientUser
 	s.connectedAt, s.settings = p.ConnectedAt, clientsettings.Restore(p.Settings, p.ReportedParams)
 	s.applyConfig(s.srv.options())
-	s.internConnSpec()
+	s.source.Share(s.loopState.connSpecs)
 	s.policy.Current = s.policy.Session
 	if err := s.srv.registerRestoredSession(s, p.PID, []byte(p.CancelKey)); err != nil {
 		return err

@@ -157,10 +157,10 @@ func (s *session) exportState() (state []byte, ok bool) {
 
 // newSessionState collects what the new process needs to continue the session.
 func newSessionState(s *session, v *topology.View) *sessionstate.State {
-	login := &s.connSpec.login
+	login := &s.source.Spec.Login
 	state := &sessionstate.State{
 		PID: s.pid, CancelKey: s.cancelKey, ConnectedAt: s.connectedAt,
-		User: login.User, Database: login.Database, DBName: login.DBName, ClientUser: s.connSpec.clientUser,
+		User: login.User, Database: login.Database, DBName: login.DBName, ClientUser: s.source.Spec.ClientUser,
 		Params: login.Params, Triggers: login.Triggers, Secret: login.Secret.Carry(),
 		ReadOnlyEndpoint: s.readOnlyEndpoint, Variables: s.policy.Startup,
 		Tokens: sessionstate.NewTokens(v, s.token.Memory.Export()), DDLCount: s.db.ChangeCount(),

@@ -1,15 +1,13 @@
 package session
 
 import (
-	"cmp"
 	"errors"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/request"
-	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -21,12 +19,12 @@ import (
 
 // serveWithoutWaitingForPool serves a batch for which ExecutesNothing holds.
 func (s *session) serveWithoutWaitingForPool(b *request.Batch, toLeader bool) error {
-	s.briefUse = true
+	s.source.Brief = true
 	if toLeader && s.req.OnlyParsesOrCloses() {
-		s.readQueue.giveUp = s.giveUpSoon()
+		s.checkout.Options.GiveUp = s.checkout.GiveUpSoon()
 	}
 	err := s.beginTxnOnServer(b, toLeader)
-	s.readQueue = readQueue{}
+	s.checkout.Options = checkout.Options{}
 	if errors.Is(err, pool.ErrAlternative) {
 		return s.relay.RespondWithoutServer()
 	} else if err != nil {
@@ -47,17 +45,6 @@ func (s *session) serveWithoutWaitingForPool(b *request.Batch, toLeader bool) er
 // a full server may forbid. After that the proxy accepts the statement unchecked, and a server
 // reports any error when the statement is first used.
 const spareConnTimeout = 500 * time.Millisecond
-
-// giveUpAt is a pool.Alternative that ends the wait for a connection at a given time.
-type giveUpAt topology.Instant
-
-// Exists implements pool.Alternative.
-func (t giveUpAt) Exists() bool { return wait.HasPassed(topology.Instant(t)) }
-
-// giveUpSoon returns an Alternative that leaves time to open a connection, but not to wait for other clients.
-func (s *session) giveUpSoon() pool.Alternative {
-	return giveUpAt(wait.After(cmp.Or(time.Duration(s.srv.spareWait.Load()), spareConnTimeout)))
-}
 
 // makeTxnOptimisticAgain rolls back a transaction that has executed nothing on its server, and
 // releases the connection. The recorded statements still describe the transaction.

@@ -90,7 +90,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *request.Batch) error {
 	if s.txn.Record().HasParameters() {
 		wait = 0
 	}
-	if !s.reserveLeaderConnWithin(wait) {
+	if !s.checkout.Reserve(wait) {
 		if recreated, err := s.awaitFollowerOutsideTxn(b, read); recreated {
 			return err
 		}
@@ -101,13 +101,13 @@ func (s *session) ensureTxnSeesLatestCommits(b *request.Batch) error {
 // moveWouldBlockClient reports whether a move would make a batch that reads no rows, such as a Parse, wait for
 // other clients. Those may belong to the same blocked thread (txn_brief.go). If not, it may reserve a connection.
 func (s *session) moveWouldBlockClient(b *request.Batch) bool {
-	return (s.req.OnlyPrepares() || !s.req.MayTakeSnapshot(b)) && !s.reserveLeaderConn()
+	return (s.req.OnlyPrepares() || !s.req.MayTakeSnapshot(b)) && !s.checkout.Reserve(0)
 }
 
 // moveTxnToLeaderForRead moves a transaction whose follower is too far behind.
 func (s *session) moveTxnToLeaderForRead(b *request.Batch) error {
-	s.briefUse = false // the transaction will hold the connection
-	return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
+	s.source.Brief = false // the transaction will hold the connection
+	return s.checkout.WithLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
 }
 
 // awaitFollowerOutsideTxn rolls a movable transaction back, waits for its follower, and recreates it on the same

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/bounded"
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
@@ -75,7 +76,7 @@ func (s *session) defaultIsolation(readOnly bool) (level string, current bool) {
 	if level, set := s.settings.Current.Values[defaultIsolationSetting]; set {
 		return level, true
 	}
-	key, poolFull := isolationKey{s.connSpec.login.Database, s.connSpec.fingerprint}, s.mustWaitForLeaderConn()
+	key, poolFull := isolationKey{s.source.Spec.Login.Database, s.source.Spec.Fingerprint}, s.source.MustWaitForLeader(s.settings.Current)
 	e := isolationEntry{queriedAt: topology.Now(), generation: s.db.Generation()}
 	level, current, query := s.srv.isolationLevels.lookUp(key, e.generation, e.queriedAt, readOnly || poolFull)
 	if !query {
@@ -95,13 +96,11 @@ func (s *session) queryDefaultIsolation() (level string) {
 	if leader == topology.NoLeader {
 		return ""
 	}
-	queue, brief := s.readQueue, s.briefUse
-	s.readQueue, s.briefUse = readQueue{giveUp: s.giveUpSoon()}, true
-	conn, group, err := s.acquireConn(leader, true)
-	if s.readQueue, s.briefUse = queue, brief; err != nil {
+	conn, group, err := s.checkout.AcquireApart(leader, checkout.Options{GiveUp: s.checkout.GiveUpSoon()}, true)
+	if err != nil {
 		return ""
 	}
-	s.setServerConn(conn, group, s.recordLeaderEpoch(leader))
+	s.setServerConn(conn, group, s.checkout.RecordEpoch(leader))
 	err = s.relay.Silently(func() error {
 		if err := connsetup.SyncSettings(&s.relay, &request.Batch{}); err != nil {
 			return err

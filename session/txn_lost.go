@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
@@ -41,7 +42,7 @@ func (s *session) runBatchAfterTxnConnLoss(b *request.Batch) error {
 		} else if err != nil {
 			return err
 		}
-		if s.txn.IsLost() && (s.waiter.Cancelled || rejections == maxLeaderAttempts || wait.HasPassed(deadline) || !s.waiter.Sleep(leaderRetryDelay)) {
+		if s.txn.IsLost() && (s.waiter.Cancelled || rejections == maxLeaderAttempts || wait.HasPassed(deadline) || !s.waiter.Sleep(checkout.RetryDelay)) {
 			return &errTxnAborted
 		}
 	}
@@ -65,7 +66,7 @@ func (s *session) recreateFailedTxn(b *request.Batch) error {
 	if err := s.waitIfWritesPaused(); err != nil {
 		return err
 	}
-	conn, group, node, err := s.acquireLeaderConn()
+	conn, group, node, err := s.checkout.AcquireLeader()
 	if err != nil {
 		return err
 	}

@@ -67,7 +67,7 @@ func (s *session) moveTxnForStatement(b *request.Batch) (none txn.Entry, err err
 	movable, err := s.canMoveTxn(b)
 	if movable && (hadOpenPortal || record.HasParameters() || txn.CanStayOnFollower(class) && !stays && !s.settings.WouldExceedLimit(class)) {
 		writesAfterEnd := class.Ends && s.req.Executes(b, txn.FailsOnFollower)
-		if movable = writesAfterEnd || s.reserveLeaderConnWithin(maxWaitToMove); !movable && s.waiter.Cancelled {
+		if movable = writesAfterEnd || s.checkout.Reserve(maxWaitToMove); !movable && s.waiter.Cancelled {
 			return none, errCancelled
 		} else if !movable {
 			record.MarkIncomplete() // a later move must not repeat the statement
@@ -120,7 +120,7 @@ func (s *session) canMoveTxn(b *request.Batch) (bool, error) {
 // mayMoveToEndTxn reports whether a batch that ends its transaction may take it to the leader first. That must
 // not commit a setting with another value, nor wait for a connection unless the rest of the batch needs one.
 func (s *session) mayMoveToEndTxn(b *request.Batch) bool {
-	return !s.txn.Record().ComputesSettings() && (s.req.Executes(b, txn.FailsOnFollower) || s.reserveLeaderConn())
+	return !s.txn.Record().ComputesSettings() && (s.req.Executes(b, txn.FailsOnFollower) || s.checkout.Reserve(0))
 }
 
 // errStateOnFollower rejects a statement that would create a lock or session state on a follower,

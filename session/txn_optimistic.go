@@ -73,14 +73,14 @@ func (s *session) serveBatchInDeferredTxn(b *request.Batch) (served bool, err er
 		if err := s.readOutsideTxn(b); err != errNeedsTransaction {
 			return true, err
 		}
-		s.req.Class, toLeader, conflicted = b.Class, true, s.readConflicted
+		s.req.Class, toLeader, conflicted = b.Class, true, s.req.Conflicted
 	}
 	if s.req.ExecutesNothing(b) {
 		return true, s.serveWithoutWaitingForPool(b, toLeader)
 	}
-	s.briefUse = false // the transaction will hold the connection
+	s.source.Brief = false // the transaction will hold the connection
 	if conflicted {
-		return false, s.withLeaderReadLimit(func() error { return s.beginTxnOnServer(b, true) })
+		return false, s.checkout.WithLeaderReadLimit(func() error { return s.beginTxnOnServer(b, true) })
 	}
 	return false, s.beginTxnOnServer(b, toLeader)
 }
@@ -140,16 +140,16 @@ func (s *session) beginTxnOnServer(b *request.Batch, toLeader bool) (err error) 
 func (s *session) beginTxnOnFollower(b *request.Batch) error {
 	s.txn.StartMove()
 	s.txn.Record().ChooseFollower(s.policy.Current)
-	s.readConflicted = false
+	s.req.Conflicted = false
 	for t := (readAttempts{count: 1}); ; t.count++ {
 		r, err := s.chooseNodeForAttempt(nil, &t)
 		if err != nil {
 			return err
 		}
 		if r.onLeader {
-			s.setReadAcquireOptions(&r)
+			s.checkout.SetReadOptions(r.node, r.onLeader, r.why, s.req.Conflicted)
 			err := s.beginTxnOnLeader(b)
-			s.clearReadAcquireOptions()
+			s.checkout.ClearReadOptions()
 			if !errors.Is(err, pool.ErrAlternative) {
 				return err
 			}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -153,8 +154,8 @@ func (s *session) serveSnapshotImport(b *request.Batch, follower int) error {
 func (s *session) beginTxnAtSnapshot(b *request.Batch, follower int) error {
 	s.txn.StartMove()
 	s.token.Resolve(wait.After(s.srv.options().LeaderWait)) // the session may be leaving another follower
-	s.readQueue, s.briefUse, s.token.TracksReads = readQueue{}, false, s.policy.Current.Remembers() && s.token.Memory.IsResolved()
-	conn, group, err := s.acquireConn(follower, false)
+	s.checkout.Options, s.source.Brief, s.token.TracksReads = checkout.Options{}, false, s.policy.Current.Remembers() && s.token.Memory.IsResolved()
+	conn, group, err := s.checkout.Acquire(follower, false)
 	if err != nil {
 		return clienterr.FromConnect(err)
 	}

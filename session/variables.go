@@ -1,19 +1,14 @@
 package session
 
 import (
-	"fmt"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
-	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -27,9 +22,9 @@ func (s *session) variableValue(name string) string {
 	case "token":
 		return s.token.Text()
 	case "node":
-		return s.routeSummary()
+		return s.lastRoute.summary(s.srv.board.View())
 	case "route":
-		return s.routeDetails()
+		return s.lastRoute.details(s.srv.board.View(), &s.settings)
 	case "pinned":
 		return s.held.Pins.String()
 	default:
@@ -134,83 +129,4 @@ func (s *session) warnOfError(err error) bool {
 		s.front.Out.AppendMessage(s.held.Conn, notice.AppendNotice)
 	}
 	return ok
-}
-
-// routeSummary returns the value of lsnproxy.node: which node served the previous statement, and
-// why.
-func (s *session) routeSummary() string {
-	r := s.lastRoute
-	if r.why == placement.WhyNotRouted {
-		return r.why.String()
-	}
-	v := s.srv.board.View()
-	role := "follower"
-	if r.onLeader {
-		role = "leader"
-	}
-	return v.Nodes[r.node].Address + " " + role + ": " + r.why.String() + "; statement: " + r.reason.String() + describeMissingCatalog(r.why, r.reason)
-}
-
-// routeDetails returns the value of lsnproxy.route: how the previous statement was routed, one item
-// per line.
-func (s *session) routeDetails() string {
-	r := s.lastRoute
-	if r.why == placement.WhyNotRouted {
-		return r.why.String()
-	}
-	v := r.view
-	if v == nil {
-		v = s.srv.board.View()
-	}
-	var b strings.Builder
-	line := func(name, format string, args ...any) {
-		fmt.Fprintf(&b, name+": "+format+"\n", args...)
-	}
-	line("statement", "%v", r.reason)
-	if c := r.cause; c != nil && c.Text != r.reason.String() {
-		line("cause", "%s", s.settings.Sanitize(c.Text))
-		if c.Remedy != "" {
-			line("remedy", "%s", s.settings.Sanitize(c.Remedy))
-		}
-	}
-	line("level", "%s", r.describeConsistencyLevel())
-	if need := r.requiredPos; !need.IsZero() {
-		line("needed", "%v", v.Token(need))
-	}
-	if r.waited > 0 {
-		line("waited", "%v", r.waited.Round(time.Microsecond))
-	}
-	line("served by", "%s", s.routeSummary())
-	for i := range v.Nodes {
-		n := &v.Nodes[i]
-		line("node", "%s %v %v at %v, %s", n.Address, n.Role, n.State, n.Position, describeLag(n))
-	}
-	return strings.TrimSuffix(b.String(), "\n")
-}
-
-// describeConsistencyLevel returns the name of the read's consistency level. For the level "auto" it adds how the
-// required WAL position was found.
-func (r *routeDecision) describeConsistencyLevel() string {
-	switch {
-	case r.level != placement.LevelAuto || r.requiredPos.IsZero() || r.why == placement.WhyTablesChanged:
-		return r.level.String()
-	case r.soleProxy:
-		return "auto, from known commits because this proxy is alone"
-	default:
-		return "auto, from a new sample of the leader"
-	}
-}
-
-// describeLag describes a node's replication lag.
-func describeLag(n *topology.Node) string {
-	switch {
-	case n.Role == topology.RoleLeader:
-		return "no lag"
-	case n.LagBytes == topology.LagBytesUnknown:
-		return "lag unknown"
-	case n.Lag == topology.LagUnknown:
-		return fmt.Sprintf("%d bytes behind, time lag unknown", n.LagBytes)
-	default:
-		return fmt.Sprintf("%d bytes and %v behind", n.LagBytes, n.Lag.Round(time.Microsecond))
-	}
 }

@@ -170,7 +170,7 @@ func (s *Server) closeRevokedLeaderConns(epoch uint64) int {
 func (ls *loopState) closeRevokedLeaderConns(epoch uint64) int {
 	remaining := 0
 	for x := range ls.sessions {
-		if x.held.Conn == nil && x.waitsForFormerLeader() {
+		if x.held.Conn == nil && x.source.WaitsForFormerLeader() {
 			x.waiter.Wake()
 		}
 		if x.held.Conn == nil || !x.held.OnLeader || x.held.Epoch >= epoch && x.mayContinueOnLeader() {

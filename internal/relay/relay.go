@@ -67,6 +67,7 @@ type Deps struct {
 // Relay moves the messages of a request between the client and the held connection. Its methods need the session's task.
 type Relay struct {
 	Deps
+	HeldSince   time.Duration                       // the loop's clock when the session acquired the held connection
 	LastInputAt time.Duration                       // the loop's clock when the request began, or when more of its input was forwarded
 	CloseCause  error                               // why the proxy has closed the held connection, if it has
 	Capture     interface{ Write(response []byte) } // if not nil, it gets the output instead of the client

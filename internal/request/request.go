@@ -52,6 +52,7 @@ type Request struct {
 
 	DefaultsUse         setting.DefaultsUse // how the batch depends on the default values of settings
 	SkipsBlockCheck     bool                // the batch runs even if the administrator has blocked its statements
+	Conflicted          bool                // a recovery conflict has cancelled the read, or an earlier execution of the same statement
 	WasSplit            bool                // the client has a response to an earlier part of its current request
 	MaySuppressWarnings bool                // the transaction may have changed client_min_messages (commit.go)
 

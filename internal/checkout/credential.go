@@ -1,4 +1,4 @@
-package session
+package checkout
 
 import (
 	"time"
@@ -18,19 +18,19 @@ const leaderLoginCacheTTL = time.Second
 
 // checkLeaderAcceptsLogin is called when a node has refused a new connection with the error loginErr. It
 // returns a CredentialLostError if the leader refuses the session's login, and loginErr otherwise.
-func (s *session) checkLeaderAcceptsLogin(node int, loginErr error) error {
-	leader := s.srv.board.View().Leader
+func (k *Checkout) checkLeaderAcceptsLogin(node int, loginErr error) error {
+	leader := k.Source.cluster.Board.View().Leader
 	switch leader {
 	case topology.NoLeader:
 		return loginErr
 	case node:
 		return &clienterr.CredentialLostError{Cause: loginErr}
 	}
-	a := s.connSpec
+	a := k.Source.Spec
 	if !a.leaderLoginTrial.IsReusable(leaderLoginCacheTTL) {
-		a.leaderLoginTrial = s.srv.auth.StartTrialLoginToNode(leader, a.login)
+		a.leaderLoginTrial = k.Source.cluster.Auth.StartTrialLoginToNode(leader, a.Login)
 	}
-	if _, err := a.leaderLoginTrial.Wait(s.waiter.Task); clienterr.IsLoginRefused(err) {
+	if _, err := a.leaderLoginTrial.Wait(k.Client.Waiter.Task); clienterr.IsLoginRefused(err) {
 		return &clienterr.CredentialLostError{Cause: err}
 	}
 	return loginErr
