@@ -14,7 +14,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/cancel"
+	"github.com/lsnproxy/lsnproxy/internal/connsetup"
+	"github.com/lsnproxy/lsnproxy/internal/greeting"
+	"github.com/lsnproxy/lsnproxy/internal/held"
+	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/txnsetup"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -28,12 +34,12 @@ func queriesOnClientConnections() []string {
 	change := setting.DiffAfterReset(values, true)
 	return append(change.Commands,
 		strings.Replace(change.Reset, "RESET ALL; ", "", 1), // which would remove the shadows from the path
-		strings.Replace(greeting.buildSettingsTrial(names, values), "; RESET ALL", "", 1),
+		strings.Replace(greeting.TrialQuery(names, values), "; RESET ALL", "", 1),
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false, "app.text"), setting.AtDefaultQuery(names),
-		setting.SetLocalQuery(" app.text=c3a9 role=6e6f6e65"), string(bytes.TrimRight(txnsetup.withoutRows([]byte("SELECT 1;\x00"), true), "\x00")),
-		held.CheckQuery, connsetup.countMarkerQuery, connsetup.statementNamesQuery, connsetup.loadLibrariesQuery, txnsetup.lockedSequencesQuery,
-		txnsetup.buildOpenCursorsQuery([]string{"c"}), cancel.PrivilegeQuery("tenant"), held.UsableSchemaQuery("11 2200"), outbound.parseSettingsQuery,
-		greeting.readOnlySourceQuery, connsetup.mayReadDatabasesQuery, connsetup.buildDatabasePrivilegeQuery("tenant", true),
+		setting.SetLocalQuery(" app.text=c3a9 role=6e6f6e65"), string(bytes.TrimRight(txnsetup.WithoutRows([]byte("SELECT 1;\x00"), true), "\x00")),
+		held.CheckQuery, connsetup.CountMarkerQuery, connsetup.StatementNamesQuery, connsetup.LoadLibrariesQuery, txnsetup.LockedSequencesQuery,
+		txnsetup.OpenCursorsQuery([]string{"c"}), cancel.PrivilegeQuery("tenant"), held.UsableSchemaQuery("11 2200"), outbound.ParseSettingsQuery,
+		greeting.ReadOnlySourceQuery, connsetup.MayReadDatabasesQuery, connsetup.DatabasePrivilegeQuery("tenant", true),
 		setting.SwapQuery([]setting.Assignment{{Name: "timezone"}, {Name: "role", Value: "postgres", HasValue: true}},
 			[]setting.Assignment{{Name: "search_path", Value: "tenant, pg_catalog"}}),
 	)
@@ -71,13 +77,16 @@ func TestInternalQueriesIgnoreShadows(t *testing.T) {
 func TestInternalQueriesAreListed(t *testing.T) {
 	listed := strings.Join(queriesOnClientConnections(), "\n")
 	// These run on the proxy's own connections, or name no object.
-	elsewhere := []string{"conn_terminated.go", "conn_home_terminated.go", "cancel_signal.go", "cursor_restore.go"}
+	elsewhere := []string{"conn_terminated.go", "conn_home_terminated.go", "../internal/cancel/stand_in.go", "../internal/cursor/restore.go"}
 	files, err := filepath.Glob("*.go")
 	pgtest.Must(t, err)
-	more, err := filepath.Glob("../internal/setting/*.go")
-	pgtest.Must(t, err)
+	for dir := range strings.FieldsSeq("cancel checkout clientsettings connsetup cursor greeting held outbound relay request reuse setting token txnsetup") {
+		more, err := filepath.Glob("../internal/" + dir + "/*.go")
+		pgtest.Must(t, err)
+		files = append(files, more...)
+	}
 	pieces := 0
-	for _, name := range append(files, more...) {
+	for _, name := range files {
 		if strings.HasSuffix(name, "_test.go") || slices.Contains(elsewhere, name) {
 			continue
 		}

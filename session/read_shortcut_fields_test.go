@@ -5,6 +5,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/checkout"
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
+	"github.com/lsnproxy/lsnproxy/internal/held"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/internal/txn"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -18,7 +21,7 @@ import (
 func shortcutGuards(s *session) []any {
 	return []any{
 		&s.db, &s.config, &s.settings.Syntax, &s.settings.Dirty,
-		&s.settings.DefaultSerializable, &s.statements.UnnamedTooLong, &s.held.Pins, &s.held.RecheckPins, &s.out.MarkerPending, &s.txn,
+		&s.settings.DefaultSerializable, &s.statements.UnnamedTooLong, &s.held.Pins, &s.held.RecheckPins, &s.txn,
 		&s.held.UnresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}
 }
@@ -26,30 +29,29 @@ func shortcutGuards(s *session) []any {
 // shortcutNonGuards returns all other fields, grouped by the reason why they need no guard.
 func shortcutNonGuards(s *session) map[string][]any {
 	return map[string][]any{
-		"tested by Try before the guards": {&s.ended, &s.waiter.Task, &s.requestState},
+		"tested by Try before the guards": {&s.ended, &s.waiter, &s.requestState},
 		"fixed after login": {
 			&s.srv, &s.loopState, &s.loop, &s.client, &s.connectedAt, &s.id, &s.authenticated, &s.loggedIn,
-			&s.pid, &s.cancelKey, &s.readOnlyEndpoint, &s.proxied, &s.user, &s.policy.Startup, &s.shouldStopWaiting,
+			&s.pid, &s.cancelKey, &s.readOnlyEndpoint, &s.proxied, &s.user, &s.held.Counters,
 		},
-		"changed by a reload, which the guard on the configuration detects": {&s.poolMode, &s.policy.Base},
+		"changed by a reload, which the guard on the configuration detects": {&s.poolMode},
 		"used or updated by the shortcut as by a task": {
-			&s.source.Spec, &s.readOnly, &s.policy.Current, &s.policy.Session, &s.token.Memory, &s.token.FollowerRead, &s.req.Conflicted,
-			&s.token.TracksReads, &s.affinity, &s.held.Conn, &s.held.Group, &s.held.OnLeader, &s.source.Brief,
-			&s.source.Home, &s.source.HomeGroup, &s.settings.Current, &s.statements, &s.excessBytes, &s.traffic,
-			&s.requestStart, &s.idleSince, &s.servingRequest, &s.waiter.Cancelled, &s.lastRoute,
+			&s.source, &s.readOnly, &s.policy, &s.token, &s.affinity, &s.held.Conn, &s.held.Group, &s.held.OnLeader,
+			&s.settings.Current, &s.statements, &s.traffic, &s.requestStart, &s.idleSince, &s.servingRequest, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
-			&s.settings.InTxn, &s.held.Epoch, &s.held.Unresolved, &s.req.portalPurposes, &s.dryRunTxn,
+			&s.settings.InTxn, &s.held.Epoch, &s.held.Unresolved, &s.dryRunTxn,
 		},
-		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.source.queuedForLeader, &s.req.DefaultsUse, &s.hungUpAt, &s.hangUpProbed},
+		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
-			&s.held.SequenceClaim, &s.held.DDLCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath, &s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
+			&s.held.SequenceClaim, &s.held.DDLCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath,
+			&s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
 		},
 	}
 }
 
 // unlistedFields returns the names of the fields of the struct v that no pointer in listed points
-// to. A struct that is declared in this package counts as listed if all of its fields are.
+// to. A struct counts as listed if all of its fields are, apart from those that only another package can see.
 func unlistedFields(v reflect.Value, listed []any) (names []string) {
 	for field, value := range v.Fields() {
 		switch {
@@ -57,7 +59,9 @@ func unlistedFields(v reflect.Value, listed []any) (names []string) {
 			pointer := reflect.ValueOf(p)
 			return pointer.Pointer() == value.UnsafeAddr() && pointer.Type().Elem() == field.Type
 		}):
-		case field.Type.Kind() == reflect.Struct && field.Type.PkgPath() == v.Type().PkgPath():
+		case !field.IsExported() && field.PkgPath != reflect.TypeFor[session]().PkgPath():
+		case field.Type == reflect.TypeFor[held.State](), field.Type == reflect.TypeFor[clientsettings.State](),
+			field.Type.Kind() == reflect.Struct && field.Type.PkgPath() == reflect.TypeFor[session]().PkgPath():
 			names = append(names, unlistedFields(value, listed)...)
 		default:
 			names = append(names, v.Type().Name()+"."+field.Name)
@@ -87,7 +91,7 @@ func TestShortcutGuards(t *testing.T) {
 	for i := range shortcutGuards(new(session)) {
 		s := &session{srv: new(Server), client: new(reactor.Conn)}
 		s.srv.config.Store(new(activeConfig))
-		s.db, s.config, s.settings.Syntax, s.source.Spec = new(database), s.srv.options(), sqltext.DefaultSyntax, checkout.emptySpec
+		s.db, s.config, s.settings.Syntax, s.source = new(database), s.srv.options(), sqltext.DefaultSyntax, checkout.NewSource(nil, nil)
 		if !s.shortcutEligible() || !s.canContinueNormally() {
 			t.Fatal("an ordinary session is not eligible for the shortcut")
 		}

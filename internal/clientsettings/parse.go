@@ -79,7 +79,7 @@ func (s *State) HasOtherRole(stmt *prepared.Statement) bool {
 	return stmt.Analyzed && s.HasChangedSince(stmt, "session_authorization", "role")
 }
 
-// RecordAtParse stores the result of parseSettingsQuery in stmt, which is private to the session.
+// RecordAtParse stores the result of ParseSettingsQuery in stmt, which is private to the session.
 func (s *State) RecordAtParse(stmt *prepared.Statement, row string) {
 	settings, path, values := stmt.Settings, stmt.LocalPath, map[string]string{}
 	maps.Copy(values, settings.Values)

@@ -7,9 +7,9 @@ import "github.com/lsnproxy/lsnproxy/internal/relay"
 // before a statement reads a custom setting that the session has not set, the proxy makes the
 // server load the extension libraries.
 
-// loadLibrariesQuery makes the server load the library of each type that is defined in C, by
+// LoadLibrariesQuery makes the server load the library of each type that is defined in C, by
 // looking up the type's input function. Unlike LOAD, it needs no privilege.
-const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.oid, -1) IS NULL)" +
+const LoadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.oid, -1) IS NULL)" +
 	" FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid OPERATOR(pg_catalog.=) t.typinput::pg_catalog.oid" +
 	" WHERE t.typtype OPERATOR(pg_catalog.=) 'b' AND t.typisdefined AND p.prolang OPERATOR(pg_catalog.=) 13"
 
@@ -20,5 +20,5 @@ func LoadExtensionLibraries(r *relay.Relay) error {
 		return nil
 	}
 	r.Held.Conn.LibrariesOf = catalog.ID()
-	return r.Internally(func() error { return r.IgnoringErrors(func() { r.Request.ExtendedQuery(loadLibrariesQuery) }) })
+	return r.Internally(func() error { return r.IgnoringErrors(func() { r.Request.ExtendedQuery(LoadLibrariesQuery) }) })
 }

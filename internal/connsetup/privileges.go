@@ -11,22 +11,23 @@ import (
 func LacksDatabasePrivilege(r *relay.Relay, name string, copies bool) (bool, error) {
 	var allowed string
 	err := r.Internally(func() error {
-		readable, err := r.Value(mayReadDatabasesQuery) // an error would abort the client's transaction
+		readable, err := r.Value(MayReadDatabasesQuery) // an error would abort the client's transaction
 		if err == nil && readable == "t" {
-			allowed, err = r.Value(buildDatabasePrivilegeQuery(name, copies))
+			allowed, err = r.Value(DatabasePrivilegeQuery(name, copies))
 		}
 		return err
 	})
 	return allowed == "n", err
 }
 
-const mayReadDatabasesQuery = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_database', 'SELECT')" +
+// MayReadDatabasesQuery returns whether the session may run DatabasePrivilegeQuery.
+const MayReadDatabasesQuery = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_database', 'SELECT')" +
 	" AND pg_catalog.has_table_privilege('pg_catalog.pg_roles', 'SELECT')"
 
-// buildDatabasePrivilegeQuery returns a query for y or n: whether the session can switch to the owner of the
+// DatabasePrivilegeQuery returns a query for y or n: whether the session can switch to the owner of the
 // database or to a superuser, or copies the database and it is a template. It compares bytes, because the names
 // of databases have no fixed encoding and a conversion could fail.
-func buildDatabasePrivilegeQuery(name string, copies bool) string {
+func DatabasePrivilegeQuery(name string, copies bool) string {
 	allowed := "pg_catalog.pg_has_role(SESSION_USER, datdba, 'MEMBER')" +
 		" OR EXISTS (SELECT FROM pg_catalog.pg_roles r WHERE r.rolsuper AND pg_catalog.pg_has_role(SESSION_USER, r.oid, 'MEMBER'))"
 	if copies {

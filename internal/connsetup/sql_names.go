@@ -114,7 +114,7 @@ func DetectDeallocateAll(r *relay.Relay, run func(func() error) error) error {
 	}
 	var remaining string
 	err := run(func() (err error) {
-		remaining, err = r.Value(countMarkerQuery)
+		remaining, err = r.Value(CountMarkerQuery)
 		return err
 	})
 	if err == nil && r.Held.Conn != nil && remaining == "0" {
@@ -124,8 +124,8 @@ func DetectDeallocateAll(r *relay.Relay, run func(func() error) error) error {
 	return err
 }
 
-// countMarkerQuery returns 0 if the sentinel statement has been deallocated.
-var countMarkerQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_statements WHERE name OPERATOR(pg_catalog.=) '" + prepared.Marker.Name + "'"
+// CountMarkerQuery returns 0 if the sentinel statement has been deallocated.
+var CountMarkerQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_statements WHERE name OPERATOR(pg_catalog.=) '" + prepared.Marker.Name + "'"
 
 // UseSharedStatementNames deallocates the client-named statements on the connection, so that other
 // sessions can use it. The session forgets the statements that SQL had already deallocated. run is the wrapper for the
@@ -133,7 +133,7 @@ var countMarkerQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_s
 func UseSharedStatementNames(r *relay.Relay, run func(func() error) error) error {
 	var remaining string
 	err := run(func() (err error) {
-		if remaining, err = r.Value(statementNamesQuery); err == nil {
+		if remaining, err = r.Value(StatementNamesQuery); err == nil {
 			_, err = r.Value("DEALLOCATE ALL")
 		}
 		return err
@@ -153,6 +153,6 @@ func UseSharedStatementNames(r *relay.Relay, run func(func() error) error) error
 	return nil
 }
 
-// statementNamesQuery returns the names of all prepared statements, in hexadecimal.
-const statementNamesQuery = "SELECT pg_catalog.string_agg(pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.pg_client_encoding()), 'hex'), ' ')" +
+// StatementNamesQuery returns the names of all prepared statements, in hexadecimal.
+const StatementNamesQuery = "SELECT pg_catalog.string_agg(pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.pg_client_encoding()), 'hex'), ' ')" +
 	" FROM pg_catalog.pg_prepared_statements"

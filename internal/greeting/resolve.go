@@ -114,15 +114,15 @@ func (r *Resolver) readServerGreeting() (g *Server, dialed topology.Instant, may
 	return g, dialed, mayBeFenced, err
 }
 
-// readOnlySourceQuery returns off, or the source of the connection's default.
-const readOnlySourceQuery = "BEGIN ISOLATION LEVEL READ COMMITTED; RESET " + clientsettings.ReadOnly +
+// ReadOnlySourceQuery returns off, or the source of the connection's default.
+const ReadOnlySourceQuery = "BEGIN ISOLATION LEVEL READ COMMITTED; RESET " + clientsettings.ReadOnly +
 	"; SELECT CASE WHEN setting::boolean THEN source ELSE 'off' END FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '" + clientsettings.ReadOnly + "'"
 
 // checkReadOnlyDefault is for a connection that began read-only. It returns the default's present value, and whether a
 // leader change may have set it. Only the write lease shows that a server is not a former leader.
 func (r *Resolver) checkReadOnlyDefault(c *backend.Conn) (value string, mayBeFenced bool, err error) {
 	leads := r.Servers.HasWriteLease(c.Node)
-	source, err := queryAndRollBack(c, readOnlySourceQuery)
+	source, err := queryAndRollBack(c, ReadOnlySourceQuery)
 	if source == "off" {
 		return "off", false, err
 	}

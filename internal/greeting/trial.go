@@ -58,7 +58,7 @@ func (r *Resolver) trySettingsOnServer(settings map[string]string) (canonical ma
 		for _, name := range names {
 			clientsettings.RecordDefined(c, name)
 		}
-		row, err = queryAndRollBack(c, buildSettingsTrial(names, settings))
+		row, err = queryAndRollBack(c, TrialQuery(names, settings))
 		return err
 	})
 	values := strings.Fields(row)
@@ -76,9 +76,9 @@ func (r *Resolver) trySettingsOnServer(settings map[string]string) (canonical ma
 	return canonical, nil
 }
 
-// buildSettingsTrial returns SQL that begins a transaction, applies the named settings and returns their
+// TrialQuery returns SQL that begins a transaction, applies the named settings and returns their
 // values in hexadecimal.
-func buildSettingsTrial(names []string, settings map[string]string) string {
+func TrialQuery(names []string, settings map[string]string) string {
 	var sql strings.Builder
 	// Start from the connection's initial role and settings, as a new login would.
 	sql.WriteString("BEGIN ISOLATION LEVEL READ COMMITTED; RESET SESSION AUTHORIZATION; RESET ALL")

@@ -19,11 +19,12 @@ import (
 // The original role is only a fallback, because under another role a server may resolve the names again.
 // A copy that a session has used under other settings is reserved for such uses by that session.
 
-var parseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
+// ParseSettingsQuery returns the settings that affect parsing.
+var ParseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
 
 // queueParseSettingsQuery asks the server for the settings under which it has just prepared stmt.
 func (q *Queue) queueParseSettingsQuery(stmt *prepared.Statement) {
-	q.Request.OpenPortal(parseSettingsQuery)
+	q.Request.OpenPortal(ParseSettingsQuery)
 	q.Request.Execute(exchange.InternalName, 0, exchange.Step{Result: exchange.ResultParseSettings, Stmt: stmt})
 	q.Request.ClosePortal(exchange.InternalName, exchange.Step{})
 }

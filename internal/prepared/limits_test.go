@@ -10,7 +10,7 @@ func TestMayStoreStatement(t *testing.T) {
 		{1, SessionShare - 1, 10 * maxStoredBytes, true}, // other clients cannot take a session's share
 		{1, SessionShare, maxStoredBytes, false},
 		{1, SessionShare, maxStoredBytes - 1, true},
-		{maxParseLen, 0, 0, true},
+		{32 << 20, 0, 0, true},
 		{1, maxSessionBytes, 0, false},
 	} {
 		if got := mayStoreStatement(c.size, c.own, c.stored); got != c.want {

@@ -34,7 +34,7 @@ func FuzzAnsweredBy(f *testing.F) {
 		}
 		for due, pattern := range patterns {
 			want := pattern.Match(types) && len(rest) == 0 && string(wire.Body(last)) == "I"
-			if got := (&request.SimpleRead{expectedTypes: due}).IsCompleteResponse(data); got != want {
+			if got := (&SimpleRead{expectedTypes: due}).IsCompleteResponse(data); got != want {
 				t.Errorf("%q where %s is due: %t", data, due, got)
 			}
 		}

@@ -40,14 +40,14 @@ func CanContinueElsewhere(r *relay.Relay) (bool, error) {
 	}
 	var cursors string
 	err := r.Internally(func() (err error) {
-		cursors, err = r.Value(buildOpenCursorsQuery(restorable))
+		cursors, err = r.Value(OpenCursorsQuery(restorable))
 		return err
 	})
 	return cursors == "0" && err == nil, err
 }
 
-// buildOpenCursorsQuery returns a query for the number of open cursors other than the given ones, whose names need no escaping.
-func buildOpenCursorsQuery(except []string) string {
+// OpenCursorsQuery returns a query for the number of open cursors other than the given ones, whose names need no escaping.
+func OpenCursorsQuery(except []string) string {
 	names := strings.Join(append(except, "", exchange.InternalName), "','")
 	return "SELECT pg_catalog.count(*) FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['" + names + "'])"
 }
@@ -89,13 +89,14 @@ func LocksSequence(r *relay.Relay, text string) (bool, error) {
 	var locked string
 	err := r.Internally(func() (err error) {
 		if err = r.IgnoringErrors(func() { r.Request.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
-			locked, err = r.Value(lockedSequencesQuery)
+			locked, err = r.Value(LockedSequencesQuery)
 		}
 		return err
 	})
 	return locked != "0", err
 }
 
-const lockedSequencesQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) l.relation" +
+// LockedSequencesQuery returns the number of sequences that the session has locked.
+const LockedSequencesQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) l.relation" +
 	" WHERE l.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()" +
 	" AND (c.relkind OPERATOR(pg_catalog.=) 'S' OR c.relname OPERATOR(pg_catalog.=) 'pg_sequences')"

@@ -58,7 +58,7 @@ func queueReplayStep(r *relay.Relay, step *txn.Step, afterBegin func() []string)
 		case txn.RunBound:
 			name = exchange.InternalName
 		case txn.EmptyPortal:
-			body = withoutRows(body, r.Settings.Syntax.StandardStrings)
+			body = WithoutRows(body, r.Settings.Syntax.StandardStrings)
 		}
 		r.Request.QueryInPortal(name, body, bind)
 	}
@@ -74,9 +74,9 @@ func queueReplayStep(r *relay.Relay, step *txn.Step, afterBegin func() []string)
 	}
 }
 
-// withoutRows turns the body of a query's Parse into that of a query with the same parameters and columns, which a server
+// WithoutRows turns the body of a query's Parse into that of a query with the same parameters and columns, which a server
 // neither plans nor runs.
-func withoutRows(body []byte, standardStrings bool) []byte {
+func WithoutRows(body []byte, standardStrings bool) []byte {
 	text, types, _ := wire.CString(body)
 	return slices.Concat([]byte("SELECT * FROM ("), route.First(text, standardStrings), []byte("\n) AS finished WHERE false\x00"), types)
 }
