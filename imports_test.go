@@ -26,7 +26,7 @@ var importRules = map[string]allowedImports{
 	".":                    {},
 	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/agent internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy internal/rejoin", "cobra systemd"},
 	"admin":                {"", "prometheus"},
-	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/readplan internal/txn internal/exchange internal/stats internal/prepared internal/sqltext internal/querystats internal/sessionstate internal/setting internal/standbycheck internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
+	"session": {"internal/auth internal/bounded internal/cancel internal/checkout internal/clienterr internal/clientsettings internal/connsetup internal/console internal/cursor internal/definitions internal/exchange internal/frontend internal/greeting internal/handshake internal/held internal/login internal/memory internal/outbound internal/placement internal/prepared internal/querystats internal/readplan internal/relay internal/request internal/reuse internal/sessionstate internal/setting internal/sqltext internal/standbycheck internal/stats internal/token internal/txn internal/txnsetup internal/variable internal/wait internal/walstream backend lagwatch lsn pool reactor route topology wire", ""},
 	"failover":             {"election topology lsn internal/agentproto internal/pgops internal/rejoin internal/servers", "pgx"},
 	"internal/agent":       {"internal/agentproto internal/pgops internal/pgproc internal/rejoin internal/servers lsn", "pgx"},
 	"internal/agentproto":  {"lsn", ""},
@@ -51,7 +51,7 @@ var importRules = map[string]allowedImports{
 	"internal/definitions": {"internal/auth internal/freshness internal/walstream internal/memory internal/placement lagwatch route backend topology lsn wire", ""},
 	"internal/freshness":   {"internal/wal route lsn", ""},
 	"internal/walstream":   {"internal/freshness internal/wal internal/servers lagwatch backend topology reactor lsn wire", "pgx"},
-	"internal/querystats":  {"route", ""},
+	"internal/querystats": {"internal/sqltext route", ""},
 	"internal/setting":     {"route", ""},
 	"internal/variable":    {"internal/placement route lsn wire", ""},
 	"route/internal/lex":   {"", ""},
@@ -66,11 +66,30 @@ var importRules = map[string]allowedImports{
 	"internal/proxyproto":  {},
 	"internal/control":     {},
 	"internal/panics":      {}, // every package may import it
+	"internal/clock": {}, // every package may import it
 	"internal/sqlstate":    {}, // every package may import it
 	"internal/pgbouncer":   {},
 	"internal/wal":         {"lsn", ""},
 
-	// Parts of a session that need no access to it.
+	// The parts of a session. None may import session.
+	"internal/wait": {"internal/placement internal/readplan internal/walstream lagwatch reactor topology", ""},
+	"internal/frontend": {"internal/clienterr internal/exchange internal/prepared internal/sqltext internal/stats internal/wait reactor wire", ""},
+	"internal/handshake": {"internal/auth internal/clienterr internal/frontend internal/proxyproto internal/setting internal/stats internal/wait reactor wire", ""},
+	"internal/console": {"internal/clienterr internal/frontend internal/wait reactor wire", ""},
+	"internal/clientsettings": {"internal/prepared internal/setting internal/sqltext internal/variable backend route wire", ""},
+	"internal/bounded": {},
+	"internal/greeting": {"internal/bounded internal/clienterr internal/clientsettings internal/exchange internal/login internal/setting internal/sqltext internal/variable backend topology wire", ""},
+	"internal/held": {"internal/definitions internal/sqltext internal/stats backend pool route topology", ""},
+	"internal/reuse": {"internal/clientsettings internal/definitions internal/held internal/setting internal/txn backend route wire", ""},
+	"internal/token": {"internal/clienterr internal/memory internal/placement internal/readplan internal/stats internal/wait lagwatch lsn reactor route topology wire", ""},
+	"internal/cancel": {"internal/servers internal/wait backend route wire", ""},
+	"internal/request": {"internal/cancel internal/clienterr internal/clientsettings internal/definitions internal/exchange internal/frontend internal/held internal/prepared internal/querystats internal/reuse internal/setting internal/sqltext internal/stats internal/txn internal/variable backend route wire", ""},
+	"internal/outbound": {"internal/clientsettings internal/definitions internal/exchange internal/frontend internal/held internal/prepared internal/request internal/reuse internal/setting internal/sqltext internal/txn backend route topology wire", ""},
+	"internal/relay": {"internal/cancel internal/clienterr internal/clientsettings internal/exchange internal/frontend internal/held internal/outbound internal/prepared internal/request internal/sqltext internal/txn internal/wait backend lsn reactor route topology wire", ""},
+	"internal/connsetup": {"internal/clienterr internal/clientsettings internal/exchange internal/prepared internal/relay internal/request internal/setting internal/sqltext route wire", ""},
+	"internal/txnsetup": {"internal/clienterr internal/exchange internal/relay internal/request internal/txn route wire", ""},
+	"internal/cursor": {"internal/exchange internal/prepared internal/relay internal/request internal/sqltext route wire", ""},
+	"internal/checkout": {"internal/auth internal/clienterr internal/clientsettings internal/frontend internal/greeting internal/held internal/login internal/placement internal/reuse internal/wait backend lagwatch pool topology wire", ""},
 	"internal/sessionstate": {"internal/auth internal/memory internal/variable backend topology wire lsn", ""},
 	"internal/standbycheck": {"lsn", ""},
 
@@ -151,7 +170,7 @@ func isImportAllowed(from, path string, test bool) bool {
 	}
 	allowed := importRules[from]
 	if to, ok := packageDir(path); ok {
-		return containsWord(allowed.packages, to) || to == "internal/panics" || to == "internal/sqlstate" ||
+		return containsWord(allowed.packages, to) || to == "internal/clock" || to == "internal/panics" || to == "internal/sqlstate" ||
 			test && (to == from || containsWord(allowedInAllTests.packages, to) || dependsOn(from, to) || containsWord(extraTestImports[from], to))
 	}
 	name := moduleName(path)

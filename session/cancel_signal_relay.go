@@ -86,7 +86,7 @@ func (s *session) cancelOrTerminate(terminate bool) {
 }
 
 // authorizeCancelOrTerminateCall checks whether the batch calls pg_cancel_backend or pg_terminate_backend for
-// a client that the server cannot reach. If so, it stores the call in s.req.signal so that the
+// a client that the server cannot reach. If so, it stores the call in Cycle.Signal so that the
 // proxy can deliver the signal. It returns an error for the client if the caller lacks the
 // privilege.
 func (s *session) authorizeCancelOrTerminateCall(b *request.Batch) error {

@@ -2,12 +2,14 @@ package session
 
 import (
 	"cmp"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/prepared"
 	"github.com/lsnproxy/lsnproxy/internal/wait"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -111,4 +113,16 @@ func (s *Server) sleep(d time.Duration) {
 	case <-s.ctx.Done():
 	case <-time.After(d):
 	}
+}
+
+// shouldAwaitFirstCatalog counts a batch that arrives before the database's catalog is first
+// loaded, and reports whether the batch should wait for the load. It should if many batches have
+// arrived, or if the catalog would let a read run on a follower.
+func (s *session) shouldAwaitFirstCatalog() bool {
+	if s.db.batchesBeforeCatalog.Add(1) > maxBatchesBeforeCatalog {
+		return true
+	}
+	return s.policy.Current.Level != placement.LevelLeader && !s.policy.Current.Advise && slices.ContainsFunc(s.srv.board.View().Nodes, func(n topology.Node) bool {
+		return n.Role == topology.RoleFollower && n.State == topology.Usable
+	})
 }

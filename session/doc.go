@@ -6,6 +6,19 @@
 // readplan decides where and when a read runs, txn has the state of a transaction, exchange matches responses to messages,
 // lagwatch samples the nodes, pool owns the server connections, and login authenticates clients.
 //
+// # The parts of a session
+//
+// A session decides where a batch runs, when a transaction moves, and what follows a failure. The rest is done by its parts,
+// each of which is a package with its own state:
+//
+//   - For the whole session: clientsettings.State, prepared.Set, txn.Txn, token.Tracker, variable.Policies, held.State,
+//     checkout.Source and wait.Waiter.
+//   - Only while it is active (requestState), each using the earlier ones: frontend.Conn, reuse.Guard, checkout.Checkout,
+//     request.Request, outbound.Queue, relay.Relay and cursor.Buffer.
+//
+// A part lists the others that it uses in a struct Deps, which connectRequestState fills. What it needs of the session itself
+// is an interface Session, which type host implements.
+//
 // # Terms
 //
 //   - batch: one request, that is, the messages that a client sends before it waits for a response. It is a Query,
@@ -46,28 +59,28 @@
 //
 // # A login
 //
-//  1. handleLogin reads a load balancer's PROXY protocol header and the startup packet, and negotiates TLS and the
+//  1. handleLogin has package handshake read a load balancer's PROXY protocol header and the startup packet, and negotiate TLS and the
 //     protocol version. A cancel request ends here.
 //  2. Package login authenticates the client.
 //  3. admitClient sends console and replication clients to serveConsole and serveReplication. For other clients it
 //     calls startSession, which does the remaining steps.
-//  4. SetLogin records which server connections the session may use.
-//  5. Resolve has a server check the client's startup settings, and gets the parameters that the
+//  4. Source.SetLogin records which server connections the session may use.
+//  5. greeting.Resolver has a server check the client's startup settings, and gets the parameters that the
 //     server reports. Both results are cached.
-//  6. AssignHome picks a home connection if the pool has room. Server.registerSession applies the client limits
+//  6. Checkout.AssignHome picks a home connection if the pool has room. Server.registerSession applies the client limits
 //     of the database and the role, and creates the cancel key.
 //  7. appendLoginResponse builds the messages from AuthenticationOk to ReadyForQuery.
 //
 // # A read
 //
-//  1. Read reads the batch and classifies its statements. dispatchBatch chooses its policy, and calls serveRead
+//  1. Request.Read reads the batch and classifies its statements. dispatchBatch chooses its policy, and calls serveRead
 //     if a follower may run it.
 //  2. chooseNodeForAttempt follows a readplan.Plan, which waits for a follower that has replayed the required position, or
 //     falls back as the policy says.
 //  3. acquireConnForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
 //     follower may have restarted since it was sampled.
-//  4. SyncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
-//  5. runBatch prepares the statements that the connection lacks and queues the messages. Run sends them and
+//  4. connsetup.SyncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
+//  5. runBatch prepares the statements that the connection lacks and queues the messages. Relay.Run sends them and
 //     forwards the response, which it holds back until the first row.
 //  6. If the follower refuses the read or the connection is lost while the response is held back,
 //     prepareReadRetry prepares another attempt from step 2.
@@ -81,12 +94,12 @@
 //
 //  1. dispatchBatch calls serveWrite for a batch that no follower may run. Later batches of the same transaction go
 //     through serveOnHeldConn.
-//  2. acquireLeaderConnForBatch waits until the leader shows what the session has read on followers (AwaitLeader).
-//     It then acquires a connection under the write lease (AcquireLeader) and calls SyncSettings.
+//  2. acquireLeaderConnForBatch waits until the leader shows what the session has read on followers (Tracker.AwaitLeader).
+//     It then acquires a connection under the write lease (Checkout.AcquireLeader) and calls connsetup.SyncSettings.
 //  3. runBatch sends the batch. If the batch is known to commit and the token is delivered inline,
 //     queueFollowUpQueries appends a call for the leader's insert LSN.
 //  4. finishBatch calls updateToken, which makes that LSN the session's token. If the LSN is not fetched,
-//     RecordWrite records the time of the commit, and Resolve later uses the next sample of the leader.
+//     Tracker.RecordWrite records the time of the commit, and Tracker.Resolve later uses the next sample of the leader.
 //  5. writeTokenAndReadyForQuery sends the token and ReadyForQuery.
 //  6. keepOrReleaseConn releases the connection unless the session is in a transaction or pinned.
 //
@@ -117,27 +130,24 @@
 // # Files
 //
 //   - server*.go: the Server, its configuration and policies, pause, cutover, shutdown, and the WAL stream.
-//   - session*.go: the session type, the dispatch and completion of a batch, the write path, the token, timeouts,
-//     memory limits, and panics.
-//   - login*.go: the PROXY protocol, the startup packet, TLS, the link to package login, and the response to a login.
+//   - session*.go: the session type, the dispatch and completion of a batch, the write path, lost writes, timeouts
+//     and panics.
+//   - login*.go: the steps of a login, and the link to package login.
 //   - read*.go: following a plan, queueing, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
 //   - write_*.go: the write lease, recording and acknowledging commits, and cancelled commits.
-//   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
-//   - conn_*.go: acquiring, pinning, resetting, losing and abandoning server connections; home connections; pool modes.
+//   - conn_*.go: checking pins; lost, terminated and abandoned server connections; pool modes.
 //   - txn_*.go: deferred, failed and lost transactions, moving one to another server, rewritten tables, and exported snapshots.
-//   - prepared*.go: preparing a session's statements (package prepared) on its connection.
-//   - settings*.go: tracking a session's settings and applying them to connections.
-//   - variables*.go: SET and SHOW of the proxy's variables, hints, and EXPLAIN (LSNPROXY).
+//   - settings.go: when to query a session's settings.
+//   - variables.go: SET and SHOW of the proxy's variables, and hints.
 //   - catalog_*.go: the state of each database, unresolved statements, and DDL through other proxies.
-//   - cursor_*.go: holdable cursors whose rows the proxy buffers.
 //   - cancel_*.go: cancel requests, pg_cancel_backend and pg_terminate_backend, and clients that disconnect.
 //   - node_*.go: nodes that are removed, shut down, stop responding, are unreachable, or whose address reaches
 //     another server.
 //   - takeover_*.go: handing clients over to a new process.
-//   - queries*.go: statistics per statement, the slow-query log, and blocked statements.
+//   - queries.go: statistics per statement, the slow-query log, and blocked statements.
 //   - stats_*.go: counters, traffic statistics, the client list, and logging.
 //   - console.go, replication.go: console clients and replication connections.
 //
-// Tests are named after the file or subject that they test. The equivalence tests compare the proxy with a direct
+// Tests are named after the subject that they test, and also cover the parts. The equivalence tests compare the proxy with a direct
 // connection, the consistency tests check recorded histories, and the failover tests change the leader.
 package session

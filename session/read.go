@@ -12,6 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/readplan"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/sqltext"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -222,4 +223,16 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	if sqltext.IsRead(c.Class.Kind) {
 		c.Class.Kind = route.Write // the refusal suggests that the statement writes
 	}
+}
+
+// A follower cancels a read that blocks its WAL replay for too long ("Handling Query Conflicts" in
+// the PostgreSQL manual), and is likely to cancel it again. So the read is retried on a follower
+// that is configured not to cancel reads (topology.Node.Patient), or on the leader if there is
+// none. The proxy remembers the conflict for each prepared statement, and prefers such a follower
+// for its later executions.
+
+// isRecoveryConflict reports whether a follower has cancelled a statement with this SQLSTATE because
+// of a conflict with recovery.
+func isRecoveryConflict(code string) bool {
+	return code == sqlstate.SerializationFailure || code == sqlstate.DeadlockDetected
 }

@@ -45,7 +45,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
 			&s.held.SequenceClaim, &s.held.DDLCatalogLoad, &s.settings.Reported, &s.settings.ParseContext, &s.settings.SearchPath,
-			&s.serverTimeouts, &s.noCursorBuffering, &s.noHandOver,
+			&s.settings.Timeouts, &s.noCursorBuffering, &s.noHandOver,
 		},
 	}
 }

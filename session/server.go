@@ -133,7 +133,7 @@ type Server struct {
 	standbyChecker    *standbycheck.Checker
 	blocked           querystats.Blocked
 	peerCancels       cancel.Forwarder
-	storedBytes       atomic.Int64  // size of the prepared statements of all sessions (session_limits.go)
+	storedBytes       atomic.Int64  // size of the prepared statements of all sessions (package prepared)
 	sweepRequests     chan struct{} // wakes the goroutine that enforces timeouts
 	// disables the fast path for reads (the shortcut), for the test that compares it with the
 	// general path

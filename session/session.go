@@ -45,16 +45,15 @@ type session struct {
 	endState       // cancel_hangup.go: signs that the session is about to end
 	trafficState   // stats_traffic.go: traffic statistics
 
-	settings       clientsettings.State
-	serverTimeouts serverTimeouts
-	held           held.State
-	source         checkout.Source
-	config         *activeConfig // the configuration that the session currently uses
-	policy         variable.Policies
-	token          token.Tracker
-	affinity       readplan.Affinity
-	txn            txn.Txn
-	statements     prepared.Set
+	settings   clientsettings.State
+	held       held.State
+	source     checkout.Source
+	config     *activeConfig // the configuration that the session currently uses
+	policy     variable.Policies
+	token      token.Tracker
+	affinity   readplan.Affinity
+	txn        txn.Txn
+	statements prepared.Set
 
 	runState
 	*requestState               // session_request_state.go: nil while the client is idle
@@ -67,7 +66,7 @@ type runState struct {
 	dedicatedTask     bool           // a replication or console session, whose task runs until the session ends
 	atBarrier         bool           // the session is waiting for a pause or suspension to end (server_pause.go)
 	servingRequest    bool           // a request is in progress and has passed the check for a pause, so it may use a server
-	noCursorBuffering bool           // the proxy failed to buffer the rows of one of the session's cursors (cursor_buffer.go)
+	noCursorBuffering bool           // the proxy failed to buffer the rows of one of the session's cursors (package cursor)
 	noHandOver        bool           // the session must not be handed over to another process
 	dryRunTxn         dryRunLocation // where the transaction would run if dry-run mode were off (read_dry_run.go)
 }

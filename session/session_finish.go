@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 
+	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/connsetup"
 	"github.com/lsnproxy/lsnproxy/internal/outbound"
 	"github.com/lsnproxy/lsnproxy/internal/relay"
@@ -229,4 +230,36 @@ func (s *session) releaseIfUnpinned() error {
 		s.releaseConn()
 	}
 	return nil
+}
+
+// cleanUpAfterBatch resets the per-batch state.
+func (s *session) cleanUpAfterBatch() {
+	s.out.SettingsDenied = false
+	s.checkout.ReleaseReserved()
+	s.finishSteps()
+	clear(s.req.Steps)
+	s.req.Reset()
+}
+
+// finishSteps adds the batch's messages to the statistics, and releases what they hold.
+func (s *session) finishSteps() {
+	s.recordQueryStats()
+	s.req.ReleaseSteps()
+}
+
+// canForwardReadyForQuery reports whether the server's ReadyForQuery can be forwarded to the client at
+// once. It can if the proxy has nothing left to query, check or send for this batch.
+func (s *session) canForwardReadyForQuery() bool {
+	c := &s.req.Cycle
+	switch {
+	case !c.AllClientResponsesReceived(), s.txn.IsDeferred(), s.settings.HasDeferred(), s.token.Memory.IsTokenReportDue(), c.Class.Signals:
+		return false
+	case c.ReadyStatus == wire.InTx && (c.Class.Reset != route.ResetNone || clientsettings.MayReset(&c.Class, s.req.DefaultsUse) || s.out.ChecksMarkerInTxn()):
+		return false
+	case c.ReadyStatus != wire.Idle && c.Commit != request.NoCommit:
+		return false
+	case c.ReadyStatus == wire.Idle && (c.MayCommit && s.fetchesLSNAfterCommit() || s.req.MayChangeSettings()):
+		return false
+	}
+	return !s.inTxnInStatementMode()
 }

@@ -116,7 +116,7 @@ func (s *Server) closeTimedOutSessions() time.Duration {
 	for _, ls := range s.loops {
 		ls.loop.Call(func() {
 			for x := range ls.sessions {
-				shortest = shorterTimeout(shortest, x.serverTimeouts.shortest())
+				shortest = shorterTimeout(shortest, shortestServerTimeout(x.settings.Timeouts))
 				if x.db != nil && !x.dedicatedTask { // a login has its own timeout
 					x.enforceTimeouts(o.timeoutsFor(x.source.Spec.ClientName()))
 				}
@@ -162,7 +162,7 @@ func (s *session) enforceTimeouts(t Timeouts) {
 // idleLimit returns how long the session may be idle in its current state, and the error that ends
 // it afterwards. A limit of 0 means that there is none.
 func (s *session) idleLimit(t Timeouts) (time.Duration, *wire.Error) {
-	switch own, inTxn := s.serverTimeouts.idleSession.duration(), s.serverTimeouts.idleInTxn.duration(); {
+	switch own, inTxn := s.settings.Timeouts.IdleSession(), s.settings.Timeouts.IdleInTxn(); {
 	case s.txn.IsDeferred() && inTxn > 0 && inTxn == shorterTimeout(inTxn, t.IdleTransaction):
 		return inTxn, errIdleInTransactionSessionTimeout
 	case s.txn.IsOpen():

@@ -99,7 +99,7 @@ func (s *session) revertReportedParams() (messages []byte) {
 // cacheDerivedSettings caches the values that are derived from the settings.
 func (s *session) cacheDerivedSettings(parseContext string) {
 	s.settings.UpdateDerived(s.source.Spec.Fingerprint, parseContext)
-	if s.serverTimeouts = parseServerTimeouts(s.settings.Current); s.serverTimeouts.shortest() > 0 {
+	if shortestServerTimeout(s.settings.Timeouts) > 0 {
 		s.srv.requestTimeoutCheck()
 	}
 }

@@ -2,6 +2,7 @@ package session
 
 import (
 	"errors"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/clientsettings"
 	"github.com/lsnproxy/lsnproxy/internal/exchange"
@@ -27,6 +28,10 @@ import (
 // follower does not catch up in time. On a follower, the messages up to a Flush form a separate
 // batch. The proxy ends that batch with a Sync, which has no effect inside a transaction block, so
 // the later messages can still move to the leader.
+
+// maxWaitToMove is how long a transaction waits for a leader connection for a statement that may also run on its
+// follower. It outlasts an ordinary queue, and ends a thread's wait for its own connections.
+const maxWaitToMove = time.Second
 
 // moveTxnIfNeeded moves a transaction from its follower to the leader if the batch cannot run on
 // the follower. It returns the entry to record if the batch succeeds on the follower.
@@ -221,4 +226,38 @@ func (s *session) discardConnAfterFailedBegin() {
 	}
 	s.txn.StartMove()
 	s.req.ResetsConn = false
+}
+
+// errUnreplicatedRead rejects a read of a sequence or an unlogged table in a transaction that
+// cannot move to the leader. On a follower, a sequence may appear up to 32 values ahead of the
+// leader's value, and an unlogged table cannot be read.
+
+var errUnreplicatedRead = &wire.Error{
+	Code: sqlstate.FeatureNotSupported, Message: "cannot read a sequence or an unlogged table, or run dynamic SQL, in a transaction that must stay on a follower",
+	Detail: "A follower does not have the leader's values. The transaction cannot move to the leader because it has a snapshot or a cursor on the follower.",
+	Hint:   "Begin the transaction without READ ONLY or with /* lsnproxy: consistency=leader */, or make this its first query.",
+}
+
+// rejectSequenceOrUnloggedRead returns errUnreplicatedRead if the batch may read a sequence or an
+// unlogged table.
+func (s *session) rejectSequenceOrUnloggedRead(class *route.Class, text string) error {
+	switch {
+	case class.Reason == route.ReasonDML || class.Reason == route.ReasonUtility: // the follower rejects the statement as a write
+		return nil
+	case class.Unreplicated || class.Dynamic:
+		return errUnreplicatedRead
+	case class.Reason != route.ReasonUnknownRelation && class.Unseen == "":
+		return nil
+	}
+	// A relation is missing from the catalog, so ask the follower. Parsing a statement locks every
+	// relation that it reads, including through views, so pg_locks shows whether one of them is a
+	// sequence. It also takes a snapshot.
+	if err := s.ensureTxnIsFresh(request.AnyRead()); err != nil {
+		return err
+	}
+	locks, err := txnsetup.LocksSequence(&s.relay, text)
+	if err == nil && locks {
+		return errUnreplicatedRead
+	}
+	return err
 }

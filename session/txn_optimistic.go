@@ -17,8 +17,8 @@ import (
 
 // At READ COMMITTED every statement takes a new snapshot, so nothing ties a transaction to a server
 // while it has only read. An optimistic transaction (placement.Policy.Optimistic) therefore holds
-// no connection. The proxy responds to BEGIN, savepoint commands, COMMIT and ROLLBACK itself
-// (txn_control.go), and records BEGIN and the savepoint commands. Each read is routed separately
+// no connection. The proxy responds to BEGIN, savepoint commands, COMMIT and ROLLBACK itself,
+// and records BEGIN and the savepoint commands. Each read is routed separately
 // and runs outside a transaction block. At the first statement that needs a real transaction, the
 // proxy runs the recorded commands on a server.
 //
@@ -172,4 +172,18 @@ func (s *session) beginTxnOnFollower(b *request.Batch) error {
 			return errCancelled
 		}
 	}
+}
+
+// detectLeadingBegin reports whether the messages read so far are a BEGIN that the proxy can respond to
+// before it reads the rest of the request, and sets b.LeadingBegin accordingly. Drivers send BEGIN
+// together with the first query, which can then be routed separately.
+func (s *session) detectLeadingBegin(b *request.Batch) bool {
+	if b.Class.Reason != route.ReasonTransaction || !s.req.HasExecute || !s.mayDeferBegin(&b.Class) || s.policy.Session.Advise ||
+		!s.cursors.IsEmpty() || b.Class.Kind == route.Begin && !s.policy.Session.Optimistic {
+		return false
+	}
+	b.LeadingBegin = true
+	_, ok := s.req.ParseTxnControl(b)
+	b.LeadingBegin = ok && s.req.MaySplit(b, b.Class.Kind == route.BeginReadOnly)
+	return b.LeadingBegin
 }

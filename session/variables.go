@@ -1,9 +1,11 @@
 package session
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/relay"
 	"github.com/lsnproxy/lsnproxy/internal/request"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
@@ -15,7 +17,7 @@ import (
 // Servers treat the proxy's variables (lsnproxy.*) as custom settings. So a server handles their
 // SET, RESET and SHOW in any protocol, format and transaction state, and a rollback undoes a SET.
 // A server knows only the values that the session has set. For SHOW, the proxy therefore defines the
-// setting on the connection, and replaces the row (variables_rows.go).
+// setting on the connection, and replaces the row (package request).
 
 func (s *session) variableValue(name string) string {
 	switch name {
@@ -58,7 +60,7 @@ func (s *session) updateTokenBeforeShow(b *request.Batch) error {
 	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "could not determine the WAL position of the last write", Detail: "No leader is available.", Hint: "Try again in a moment."}
 }
 
-// chooseBatchPolicy sets s.policy.Current to the policy of the transaction or session, modified by the
+// chooseBatchPolicy sets the current policy to that of the transaction or session, modified by the
 // batch's hints and SET commands. Hints on COMMIT, ROLLBACK and savepoint commands are ignored, so
 // that an invalid hint cannot block them.
 func (s *session) chooseBatchPolicy(b *request.Batch) error {
@@ -129,4 +131,19 @@ func (s *session) warnOfError(err error) bool {
 		s.front.Out.AppendMessage(s.held.Conn, notice.AppendNotice)
 	}
 	return ok
+}
+
+var errNoCommitLSN = errors.New("could not determine the WAL position of the last write")
+
+// coverCommitsOfBatch advances the token past the commits earlier in the running batch. Their LSN comes
+// from the leader's next health check, because the connection is still in use. If there is none, the
+// connection counts as lost: the server has gone on, so the SHOW alone cannot fail.
+func (s *session) coverCommitsOfBatch() error {
+	if s.recordReportedCommit(); s.token.Memory.HasPendingWrite() {
+		s.token.ResolveDespiteCancel()
+	}
+	if s.token.Memory.HasPendingWrite() {
+		return &relay.ConnLostError{Cause: errNoCommitLSN}
+	}
+	return nil
 }

@@ -24,7 +24,7 @@ type Options struct {
 	usesShare bool // the connection counts toward the limit on leader connections for reads that no follower can serve
 	movable   bool // the read may stop waiting for a connection if another node can serve it sooner
 
-	GiveUp pool.Alternative // if not nil, ends the wait of a request that must not wait for other clients (txn_brief.go)
+	GiveUp pool.Alternative // if not nil, ends the wait of a request that must not wait for other clients
 
 	PlaceAgain bool      // the read has left a queue, and its node must be chosen again
 	queuedAt   time.Time // when the read first began to wait for a connection; zero until it leaves a queue
@@ -58,7 +58,7 @@ func (k *Checkout) WithLeaderReadLimit(begin func() error) error {
 	return begin()
 }
 
-// applyOptions copies a read's queueing options into its pool request. Only giveUp applies to
+// applyOptions copies a read's queueing options into its pool request. Only GiveUp applies to
 // requests marked as Brief, which can use the pool's spare connection.
 func (k *Checkout) applyOptions(request *pool.Request) {
 	q := &k.Options

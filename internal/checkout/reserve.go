@@ -10,7 +10,7 @@ import (
 )
 
 // A transaction that has left its follower can only wait for a leader connection. A batch that must not wait
-// for other clients (txn_brief.go) therefore acquires the connection first. It is not enough to see that one
+// for other clients therefore acquires the connection first. It is not enough to see that one
 // is free: another session may take it during the rollback on the follower.
 
 // reservedConn is a leader connection that the current batch has acquired but not used yet.

@@ -20,6 +20,7 @@ type State struct {
 	Syntax              sqltext.Syntax
 	DefaultSerializable bool // default_transaction_isolation is serializable, which followers do not support
 	InTxn               TxnState
+	Timeouts            Timeouts
 	Reported            map[string]string // last reported values that differ from the session's defaults, by lower-case name
 	Dirty               string            // space-separated names of settings to query once the session is idle
 	ParseContext        string            // encoded values of the settings that affect how statements are parsed
@@ -81,7 +82,7 @@ func TooLarge(settings *backend.Settings) bool {
 // fingerprint of the session's login, and ParserKey of its settings.
 func (s *State) UpdateDerived(login, parseContext string) {
 	s.DefaultSerializable = s.Current.Values["default_transaction_isolation"] == "serializable"
-	s.SearchPath = s.Current.Of("search_path")
+	s.SearchPath, s.Timeouts = s.Current.Of("search_path"), parseTimeouts(s.Current)
 	if len(parseContext) > entryOverhead { // every statement keeps its context, and search_path can be very long
 		parseContext = fmt.Sprintf("%x", sha256.Sum256([]byte(parseContext)))
 	}

@@ -21,7 +21,7 @@ type Batch struct {
 	statementBytes int                 // total size of the statements that the proxy may have to prepare for the batch
 	needsServer    bool                // the proxy cannot respond without a server
 	Complete       bool                // ends with a Query, FunctionCall or Sync
-	// mixesProtocols is set if a Query or FunctionCall follows extended-protocol messages without a
+	// MixesProtocols is set if a Query or FunctionCall follows extended-protocol messages without a
 	// Sync. After an error in those messages, the server still waits for a Sync.
 	MixesProtocols bool
 	EndsWithFlush  bool             // the batch ends with a Flush, or was cut off and is handled as if it did
@@ -61,7 +61,7 @@ func (b *Batch) addHint(h *variable.Hint) {
 	}
 }
 
-// countLastStatementIfRead increments numReads if the most recently merged statement is a read. Empty statements,
+// countLastStatementIfRead increments NumReads if the most recently merged statement is a read. Empty statements,
 // which client pools send as health checks, and SHOW of the proxy's variables do not count.
 func (b *Batch) countLastStatementIfRead() {
 	if b.LastKind == route.Read {

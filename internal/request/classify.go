@@ -13,7 +13,7 @@ import (
 // Package route classifies a text from the catalog alone. This file adds what depends on the session: its
 // encoding, its prepared statements, and what its catalog may lack.
 
-// classifySQL returns the class of SQL text, or unreadableClass if the text cannot be scanned.
+// classifySQL returns the class of SQL text, or sqltext.Unreadable if the text cannot be scanned.
 func (r *Request) classifySQL(text []byte) route.Class {
 	c, _ := r.classifyAndFingerprintSQL(text)
 	return c

@@ -29,7 +29,7 @@ type Cycle struct {
 	RestoresRole     bool // the proxy's Parse messages run under the role of the client's Parse
 	NeedsClientNames bool // the SQL text of the next messages refers to prepared statements by name, as EXECUTE does
 
-	// inReadOnlyBlock is set while the proxy wraps a read on the leader in BEGIN READ ONLY and
+	// InReadOnlyBlock is set while the proxy wraps a read on the leader in BEGIN READ ONLY and
 	// COMMIT. It does so when the client is in a transaction whose BEGIN the proxy has not sent to
 	// any server yet. Without the wrapping, an unexpected write would be committed at once.
 	InReadOnlyBlock bool
@@ -73,7 +73,7 @@ func (o *cycleOutcome) FailedWithoutEffect() bool { return o.Failed && !o.StmtCo
 // commitTracking is the state for finding the LSN of the batch's commit.
 type commitTracking struct {
 	MayCommit          bool // the batch may commit, so its commit LSN must be determined once the session is idle
-	VerifyCommits      bool // a commit could be cancelled without a warning (write_sync_commit.go)
+	VerifyCommits      bool // a commit could be cancelled without a warning
 	LsnQueued          bool // a function call that fetches the server's LSN is queued after the batch
 	SnapshotPrefetched bool // the last queued message calls pg_current_snapshot; the response to the client does not wait for its result
 }

@@ -12,6 +12,10 @@ import (
 
 // The server runs EXPLAIN (LSNPROXY) and SHOW of a proxy variable, but the proxy replaces their rows.
 
+// EXPLAIN (LSNPROXY) is sent as a plain EXPLAIN to the node where the statement itself would run.
+// So the statement is routed, prepared, described and checked as usual, in any protocol and format,
+// but is not executed. The proxy replaces only the result rows.
+
 // rewriteExplainOption overwrites the LSNPROXY option of an EXPLAIN in text with COSTS 0, and
 // reports whether it found the option. The length stays the same, so error positions match the
 // client's text.

@@ -18,7 +18,7 @@ func (s *session) recordFollowerBatch(done *request.FollowerBatch) error {
 		Portals: c.PortalChanges(),
 	}, s.policy.Current)
 	record := s.txn.Record()
-	// Only this connection can run an EXECUTE again, and knows which of the client's names remain (prepared_sql_names.go).
+	// Only this connection can run an EXECUTE again, and knows which of the client's names remain (package outbound).
 	if c.HasExecute && s.held.Conn.Statements.Own != nil {
 		record.MarkIncomplete()
 	}
