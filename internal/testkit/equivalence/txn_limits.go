@@ -46,3 +46,21 @@ func (c *Cluster) mayStayOnFollower(ctx context.Context, scene Scene, session in
 	lines, err = ask("set transaction not deferrable") // fails once there is a snapshot, and in a savepoint
 	return slices.ContainsFunc(lines, func(line string) bool { return errorCode(line) == "25001" }), err
 }
+
+// isDocumentedWarning reports whether a difference is the warning that a transaction has moved after it has used now(). The
+// transaction must have shown that time before. A value that changes without the warning remains a difference.
+func (s Scene) isDocumentedWarning(want Responses, d *Difference) bool {
+	if !strings.HasPrefix(d.Got, "N ") || !strings.Contains(d.Got, "the start time of the transaction has changed") {
+		return false
+	}
+	for i := d.Step - 1; i >= 0; i-- {
+		switch lines := want[i]; {
+		case s[i].Session != s[d.Step].Session:
+		case slices.Contains(lines, idleLine):
+			return false
+		case slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(line, "now=") }):
+			return true
+		}
+	}
+	return false
+}
