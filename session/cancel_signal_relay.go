@@ -108,8 +108,8 @@ func (s *session) authorizeCancelOrTerminateCall(b *request.Batch) error {
 		return nil
 	}
 	var verdict string
-	err := s.relay.Internally(func() (err error) {
-		verdict, err = s.relay.Value(cancel.PrivilegeQuery(owner.Role))
+	err := s.relay.RunQueries(func() (err error) {
+		verdict, err = s.relay.QueryValue(cancel.PrivilegeQuery(owner.Role))
 		return err
 	})
 	switch {

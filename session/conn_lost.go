@@ -154,11 +154,11 @@ func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 	return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server closed the connection unexpectedly"}
 }
 
-// queryAfterBatch is like Internally, but runs after the response to a batch. If the
+// queryAfterBatch is like RunQueries, but runs after the response to a batch. If the
 // connection is lost together with session state, or was terminated on purpose, it returns a FATAL
 // error, as a direct connection would.
 func (s *session) queryAfterBatch(run func() error) error {
-	err := s.relay.Internally(run)
+	err := s.relay.RunQueries(run)
 	var lost *relay.ConnLostError
 	if !errors.As(err, &lost) {
 		return err
@@ -172,10 +172,10 @@ func (s *session) queryAfterBatch(run func() error) error {
 	return clientErr
 }
 
-// queryAfterResponse is like Internally, but runs after a response that has left a transaction open. The client learns
+// queryAfterResponse is like RunQueries, but runs after a response that has left a transaction open. The client learns
 // with its next request if the transaction fails or is lost.
 func (s *session) queryAfterResponse(run func() error) error {
-	err := s.relay.Internally(run)
+	err := s.relay.RunQueries(run)
 	if lost, ok := errors.AsType[*relay.ConnLostError](err); ok {
 		return s.handleIdleConnLoss(lost)
 	}

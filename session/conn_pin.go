@@ -15,7 +15,7 @@ func (s *session) confirmScopedPins() error {
 	var err error
 	if !s.statements.UnnamedTooLong {
 		err = s.queryAfterBatch(func() (err error) {
-			if usable, err = s.relay.Value(held.UsableSchemaQuery(schemas)); err != nil {
+			if usable, err = s.relay.QueryValue(held.UsableSchemaQuery(schemas)); err != nil {
 				s.held.SetPins(s.held.Pins | pins&^route.PinSequence) // the state may have been lost with the connection
 			}
 			return err
@@ -47,7 +47,7 @@ func (s *session) refreshPinReasonsFromServer() error {
 	}
 	var found string
 	err := s.queryAfterBatch(func() (err error) {
-		found, err = s.relay.Value(held.CheckQuery)
+		found, err = s.relay.QueryValue(held.CheckQuery)
 		return err
 	})
 	if s.held.Conn == nil {

@@ -78,8 +78,8 @@ func (s *session) resetAndReleaseConn() {
 	}
 	s.source.ReleaseHome(s.pid) // if the connection stayed reserved for this client, no waiting session could get it
 	var state byte
-	err := s.relay.Silently(func() error {
-		_, err := s.relay.Value("DISCARD ALL")
+	err := s.relay.RunSilentQueries(func() error {
+		_, err := s.relay.QueryValue("DISCARD ALL")
 		state = s.req.InternalStatus
 		return err
 	})

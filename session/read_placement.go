@@ -170,8 +170,8 @@ func (s *session) isReplayConfirmed(r *routeDecision) bool {
 // It discards the connection on error.
 func (s *session) queryReplayLSN() (lsn.LSN, error) {
 	var at lsn.LSN
-	err := s.relay.Silently(func() (err error) {
-		at, err = s.relay.LSN(outbound.ReplayLSN)
+	err := s.relay.RunSilentQueries(func() (err error) {
+		at, err = s.relay.QueryLSN(outbound.ReplayLSN)
 		return err
 	})
 	if err != nil {

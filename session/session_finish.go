@@ -86,7 +86,7 @@ func (s *session) updateTokenAndSettings() error {
 		return err
 	}
 	if c.ReadyStatus == wire.InTx && s.out.ChecksMarkerInTxn() {
-		if err := connsetup.DetectDeallocateAll(&s.relay, s.relay.Internally); err != nil {
+		if err := connsetup.DetectDeallocateAll(&s.relay, s.relay.RunQueries); err != nil {
 			return err
 		}
 	}
@@ -161,7 +161,7 @@ func (s *session) updateToken() error {
 	at := c.LSN
 	if !c.LsnQueued {
 		var err error
-		if at, err = s.relay.LSN(outbound.InsertLSN); err != nil {
+		if at, err = s.relay.QueryLSN(outbound.InsertLSN); err != nil {
 			return err
 		}
 	}

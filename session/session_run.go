@@ -47,7 +47,7 @@ func (s *session) runBatch(b *request.Batch, retryable bool) error {
 	if err != nil {
 		return err
 	}
-	if s.out.Batch(b, preQueries); !b.Complete {
+	if s.out.AddBatch(b, preQueries); !b.Complete {
 		c.MayCommit = s.held.OnLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
 	}
 	s.queueFollowUpQueries(b)
@@ -110,9 +110,9 @@ func (s *session) prepareConnForBatch(b *request.Batch) (preQueries []string, er
 	if len(preQueries) == 0 || s.txn.ServerStatus() != wire.InTx {
 		return preQueries, nil
 	}
-	_, err = s.relay.TxnStatus(func() {
+	_, err = s.relay.QueryTxnStatus(func() {
 		for _, sql := range preQueries {
-			s.out.Query(sql)
+			s.out.AddQuery(sql)
 		}
 	})
 	return nil, err
@@ -123,19 +123,19 @@ func (s *session) prepareConnForBatch(b *request.Batch) (preQueries []string, er
 func (s *session) queueFollowUpQueries(b *request.Batch) {
 	c := &s.req.Cycle
 	if names := s.settingsToQueryAfter(b); len(names) > 0 {
-		s.out.SettingsQuery(names, s.req.IsStandaloneSet(&b.Class))
+		s.out.AddSettingsQuery(names, s.req.IsStandaloneSet(&b.Class))
 	}
 	if c.MayCommit && b.Complete && s.fetchesLSNAfterCommit() && s.req.CommitsAndEndsIdle(&c.Class) {
-		s.out.LSNCall(outbound.InsertLSN)
+		s.out.AddLSNCall(outbound.InsertLSN)
 		if s.srv.tokens.LeaderSnapshot.TryStartRefresh() {
-			s.out.SnapshotCall()
+			s.out.AddSnapshotCall()
 		}
 	}
 	// the snapshot call must come last, because the client's response does not wait for it
 	if b.Complete && s.shouldPrefetchSnapshot(&c.Class) {
 		// the snapshot is valid only until the leader changes, so record the current epoch
 		s.token.FollowerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch)
-		s.out.SnapshotCall()
+		s.out.AddSnapshotCall()
 		c.SnapshotPrefetched = true
 	}
 }

@@ -67,8 +67,8 @@ func (s *session) refreshSettings() error {
 			return nil
 		}
 		s.out.EnsureBuffer()
-		s.out.SettingsQuery(names, false)
-		if err := s.relay.Await(); err != nil {
+		s.out.AddSettingsQuery(names, false)
+		if err := s.relay.AwaitQueries(); err != nil {
 			return err
 		}
 	}

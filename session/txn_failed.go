@@ -49,7 +49,7 @@ func (s *session) setUpConnInFailedTxn() error {
 	err = connsetup.PrepareStatementsReferencedInSQL(&s.relay)
 	if c := &s.req.Class; err == nil && reuse.MayUseSequences(c) {
 		for _, sql := range s.reuse.TakeOverSequenceState(c) {
-			_, err = s.relay.TxnStatus(func() { s.out.Query(sql) })
+			_, err = s.relay.QueryTxnStatus(func() { s.out.AddQuery(sql) })
 		}
 	}
 	if err == nil {
@@ -141,7 +141,7 @@ func (s *session) forceTxnFailure() {
 		return
 	}
 	var status byte
-	err := s.relay.Silently(func() error {
+	err := s.relay.RunSilentQueries(func() error {
 		s.out.EnsureBuffer()
 		// Describing a missing statement fails without side effects.
 		s.req.DescribeStatement(prepared.MissingName, exchange.Step{})

@@ -101,11 +101,11 @@ func (s *session) queryDefaultIsolation() (level string) {
 		return ""
 	}
 	s.setServerConn(conn, group, s.checkout.RecordEpoch(leader))
-	err = s.relay.Silently(func() error {
+	err = s.relay.RunSilentQueries(func() error {
 		if err := connsetup.SyncSettings(&s.relay, &request.Batch{}); err != nil {
 			return err
 		}
-		level, err = s.relay.Value("SHOW " + defaultIsolationSetting)
+		level, err = s.relay.QueryValue("SHOW " + defaultIsolationSetting)
 		return err
 	})
 	if err != nil || !txn.IsIsolationLevel(level) {
@@ -168,7 +168,7 @@ func (s *session) serveReadOnlyBegin(b *request.Batch) error {
 		return nil
 	}
 	return s.queryAfterResponse(func() error {
-		_, err := s.relay.Value(sql)
+		_, err := s.relay.QueryValue(sql)
 		return err
 	})
 }

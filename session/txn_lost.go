@@ -86,12 +86,12 @@ func (s *session) recreateFailedTxn(b *request.Batch) error {
 // argument err is the result of applying the session's settings to that connection.
 func (s *session) beginAndFailTxn(err error) error {
 	if err == nil {
-		err = s.relay.Silently(func() error {
+		err = s.relay.RunSilentQueries(func() error {
 			if s.out.Pending != nil { // apply the session's settings now, because that is not possible in a failed transaction
 				s.out.EnsureBuffer()
-				s.out.PendingSettings(false)
+				s.out.AddPendingSettings(false)
 			}
-			_, err := s.relay.Value("BEGIN")
+			_, err := s.relay.QueryValue("BEGIN")
 			return err
 		})
 	}
@@ -113,8 +113,8 @@ func (s *session) beginAndFailTxn(err error) error {
 // rollBackFailedFollowerTxn rolls back a failed transaction on a follower and marks it as lost, so
 // that it is recreated on the leader.
 func (s *session) rollBackFailedFollowerTxn() {
-	err := s.relay.Silently(func() error {
-		_, err := s.relay.Value("ROLLBACK")
+	err := s.relay.RunSilentQueries(func() error {
+		_, err := s.relay.QueryValue("ROLLBACK")
 		return err
 	})
 	if err != nil {

@@ -163,7 +163,7 @@ func (s *session) rollBackOnServer() bool {
 	if s.held.Conn == nil {
 		return false
 	}
-	if state, err := s.relay.TxnStatus(func() { s.req.Query("ROLLBACK", exchange.Step{}) }); err != nil || state != wire.Idle {
+	if state, err := s.relay.QueryTxnStatus(func() { s.req.Query("ROLLBACK", exchange.Step{}) }); err != nil || state != wire.Idle {
 		s.discardConn()
 		return false
 	}

@@ -30,7 +30,7 @@ func (s *session) recordFollowerBatch(done *request.FollowerBatch) error {
 	var err error
 	if s.isTxnFullyRecorded() {
 		err = s.queryAfterResponse(func() (err error) {
-			row, err = s.relay.Value(setting.ValuesQuery(names, true))
+			row, err = s.relay.QueryValue(setting.ValuesQuery(names, true))
 			return err
 		})
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // A load balancer may send a cancel request to another proxy than the one that has the session.
-// Proxies that form no cluster forward such a request to the client ports in Options.CancelPeers.
+// Proxies that form no cluster forward such a request to the client ports in session.Options.CancelPeers.
 // The forwarded request needs no authentication of its own, because only the right key cancels
 // anything.
 

@@ -71,6 +71,7 @@ func PrivilegeQuery(role string) string {
  AND target.rolname OPERATOR(pg_catalog.=) pg_catalog.convert_from(pg_catalog.decode('` + hex.EncodeToString([]byte(role)) + `', 'hex'), pg_catalog.getdatabaseencoding())`
 }
 
+// DeniedError returns the error for a caller that PrivilegeQuery has not allowed.
 func DeniedError(terminate, needsSuperuser bool) *wire.Error {
 	e := &wire.Error{
 		Code: sqlstate.InsufficientPrivilege, Message: "permission denied to cancel query",

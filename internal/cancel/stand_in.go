@@ -28,7 +28,7 @@ import (
 // because the server would log a cancellation.
 const standInSleepSeconds = "1"
 
-// StandInSQL returns that query. It has the start of the client's statement in a comment, and raises a notice when it has begun.
+// StandInSQL returns the pg_sleep query. It has the start of the client's statement in a comment, and raises a notice when it has begun.
 func StandInSQL(text []byte) string {
 	plain := strings.Map(func(r rune) rune {
 		if r > '~' || r < ' ' {

@@ -150,12 +150,12 @@ func (k *Checkout) WithAnyConn(use func(*backend.Conn) error) error {
 	})
 }
 
-// useWhileReachable calls use with a connection that the session has acquired but does not hold as
-// k.Held.Conn. It closes the connection if the node becomes unreachable before use returns.
+// useWhileReachable calls use with a connection that the session has acquired but does not hold.
+// It closes the connection if the node becomes unreachable before use returns.
 func (k *Checkout) useWhileReachable(c *backend.Conn, use func(*backend.Conn) error) error {
-	node, inUse := c.Node, true
+	node, inUse, loop := c.Node, true, k.Client.Loop // the callback runs on another goroutine, and may outlast the request
 	wait := k.Source.cluster.Watcher.Await(lagwatch.Need{Node: placement.NoNode}, func(v *topology.View) bool { return v.Nodes[node].Unreachable != 0 }, func() {
-		k.Client.Loop.Post(func() {
+		loop.Post(func() {
 			if inUse {
 				_ = c.Net.Close() // closing wakes the session
 			}

@@ -28,6 +28,7 @@ type HomeBackend struct {
 	Opened topology.Instant
 }
 
+// HomeBackendOf identifies the process of c.
 func HomeBackendOf(c *backend.Conn) HomeBackend {
 	return HomeBackend{Pid: c.PID(), Node: c.Node, Opened: c.Opened}
 }

@@ -33,7 +33,7 @@ func (k *Checkout) AcquireLeader() (conn *backend.Conn, group *pool.Group, node 
 }
 
 // DialLeader opens a connection to the leader outside the pool. If no leader is reachable, it waits
-// for one until the timeout Options.LeaderWait expires.
+// for one until the timeout session.Options.LeaderWait expires.
 func (k *Checkout) DialLeader(login backend.Login) (conn *backend.Conn, err error) {
 	err = k.OnLeader(func(node int) (err error) {
 		conn, err = k.Source.cluster.Pool.Dial(k.Client.Waiter.Task, node, k.Source.cluster.Board.View().Nodes[node].Address, login)

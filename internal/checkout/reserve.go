@@ -57,6 +57,7 @@ func (k *Checkout) acquireReservedOrNewConn(node int) (*backend.Conn, *pool.Grou
 	return k.Acquire(node, true)
 }
 
+// ReleaseReserved releases the connection of Reserve, if the batch has not used it.
 func (k *Checkout) ReleaseReserved() {
 	if r := k.reserved; r.conn != nil {
 		k.reserved = reservedConn{}

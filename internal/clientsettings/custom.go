@@ -36,9 +36,9 @@ type CustomReads struct {
 	readWhileUnset map[string]bool
 }
 
-// Record notes that a session has read the named custom setting. The argument unset is true if that
+// record notes that a session has read the named custom setting. The argument unset is true if that
 // session has not defined the setting.
-func (r *CustomReads) Record(name string, unset bool) {
+func (r *CustomReads) record(name string, unset bool) {
 	r.mu.RLock()
 	before, known := r.readWhileUnset[name]
 	r.mu.RUnlock()
@@ -68,7 +68,7 @@ func (r *CustomReads) Names(catalog *route.Catalog) []string {
 // RecordCustomReads records the custom settings that a statement reads.
 func (s *State) RecordCustomReads(reads *CustomReads, names string) {
 	for name := range strings.FieldsSeq(names) {
-		reads.Record(name, !s.hasCustom(name))
+		reads.record(name, !s.hasCustom(name))
 	}
 }
 

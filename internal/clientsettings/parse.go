@@ -102,6 +102,7 @@ func (s *State) RecordAtParse(stmt *prepared.Statement, row string) {
 // MaxComparedPath is the longest search_path that is kept for a statement, or put into a query for it.
 const MaxComparedPath = 1 << 10
 
+// MaySet reports whether statements of this class name a setting that they change.
 func MaySet(class *route.Class, name string) bool {
 	return class.Name == name || route.HasSetting(class.Sets, name)
 }

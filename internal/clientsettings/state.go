@@ -118,6 +118,7 @@ func (s *State) HasVariable(name string) bool {
 	return carried || route.HasSetting(s.Dirty, variable.Prefix+name)
 }
 
+// ReadOnly is the setting that makes a session read-only.
 const ReadOnly = "default_transaction_read_only"
 
 // PrivateKey returns a parse context (the key under which prepared statements are shared)

@@ -11,6 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
+// StandardStrings is the setting that decides how a server reads a backslash in a string.
 const StandardStrings = "standard_conforming_strings"
 
 // SendsNamesAsInCatalog reports whether names that are not ASCII have the same bytes in the client's

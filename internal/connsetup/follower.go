@@ -29,9 +29,9 @@ func CheckFollowerConn(r *relay.Relay) error {
 // refreshStandbyStatus makes the server report whether it was promoted, which it does before each
 // ReadyForQuery. A health check may show that much later. A Sync does not affect an open transaction.
 func refreshStandbyStatus(r *relay.Relay) error {
-	run := r.Internally
+	run := r.RunQueries
 	if r.Queue.Pending != nil { // they are sent together with the batch
-		run = r.Silently
+		run = r.RunSilentQueries
 	}
 	return run(func() error {
 		r.Queue.EnsureBuffer()

@@ -20,5 +20,5 @@ func LoadExtensionLibraries(r *relay.Relay) error {
 		return nil
 	}
 	r.Held.Conn.LibrariesOf = catalog.ID()
-	return r.Internally(func() error { return r.IgnoringErrors(func() { r.Request.ExtendedQuery(LoadLibrariesQuery) }) })
+	return r.RunQueries(func() error { return r.QueryIgnoringErrors(func() { r.Request.ExtendedQuery(LoadLibrariesQuery) }) })
 }

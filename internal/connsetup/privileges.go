@@ -10,10 +10,10 @@ import (
 // if the role may not read pg_database or pg_roles.
 func LacksDatabasePrivilege(r *relay.Relay, name string, copies bool) (bool, error) {
 	var allowed string
-	err := r.Internally(func() error {
-		readable, err := r.Value(MayReadDatabasesQuery) // an error would abort the client's transaction
+	err := r.RunQueries(func() error {
+		readable, err := r.QueryValue(MayReadDatabasesQuery) // an error would abort the client's transaction
 		if err == nil && readable == "t" {
-			allowed, err = r.Value(DatabasePrivilegeQuery(name, copies))
+			allowed, err = r.QueryValue(DatabasePrivilegeQuery(name, copies))
 		}
 		return err
 	})

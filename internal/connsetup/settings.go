@@ -22,10 +22,10 @@ func SyncSettings(r *relay.Relay, b *request.Batch) error {
 	if !r.Queue.PlanSettings() || b.Complete && !b.Class.MayEndTransaction() {
 		return nil
 	}
-	return r.Silently(func() error {
+	return r.RunSilentQueries(func() error {
 		r.Queue.EnsureBuffer()
-		r.Queue.PendingSettings(false)
-		return r.Await()
+		r.Queue.AddPendingSettings(false)
+		return r.AwaitQueries()
 	})
 }
 
@@ -54,9 +54,9 @@ func SyncSettingsOnHeldConn(r *relay.Relay, b *request.Batch) error {
 
 // applySettingsAlone applies a change and waits for the result. It returns the server's error as a *wire.Error.
 func applySettingsAlone(r *relay.Relay, change *setting.Change) error {
-	return r.Internally(func() error {
+	return r.RunQueries(func() error {
 		for _, sql := range change.StandaloneQueries() {
-			if _, err := r.Value(sql); err != nil {
+			if _, err := r.QueryValue(sql); err != nil {
 				return err
 			}
 			if r.Request.ErrorResponse != nil {
@@ -97,7 +97,7 @@ func RestoreStartupDefaults(r *relay.Relay) error {
 	if !r.Held.OnLeader {
 		r.Txn.Record().RecordAfterBatch(commands) // a repeated reset gives the other connection's default
 	}
-	_, err := r.TxnStatus(func() {
+	_, err := r.QueryTxnStatus(func() {
 		r.Request.ForwardParams = true
 		for _, sql := range commands {
 			r.Request.ExtendedQuery(sql)
@@ -109,9 +109,9 @@ func RestoreStartupDefaults(r *relay.Relay) error {
 // querySettingsAtDefault asks the server which of the named settings currently have the connection's
 // default value, and returns their names.
 func querySettingsAtDefault(r *relay.Relay, names []string) (reset []string, err error) {
-	err = r.Internally(func() error {
+	err = r.RunQueries(func() error {
 		r.Request.ForwardParams = true // an error undoes the transaction's settings
-		list, err := r.Value(setting.AtDefaultQuery(names))
+		list, err := r.QueryValue(setting.AtDefaultQuery(names))
 		reset = strings.Fields(list)
 		return err
 	})

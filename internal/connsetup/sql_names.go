@@ -46,7 +46,7 @@ func PrepareStatementsReferencedInSQL(r *relay.Relay) error {
 			return nil
 		}
 		if !reserved {
-			return r.Internally(func() error { return prepareEmptyStatement(r, class.Name) })
+			return r.RunQueries(func() error { return prepareEmptyStatement(r, class.Name) })
 		}
 	}
 	if err := useClientStatementNames(r); err != nil || class.Prepared != route.PreparedExecute {
@@ -64,8 +64,8 @@ func prepareForSQLExecute(r *relay.Relay, name string) error {
 		return nil
 	}
 	var errResponse []byte
-	err := r.Internally(func() error {
-		err := r.IgnoringErrors(func() { r.Queue.ParseUnderClientName(r.Held.Conn, name, stmt) })
+	err := r.RunQueries(func() error {
+		err := r.QueryIgnoringErrors(func() { r.Queue.ParseUnderClientName(r.Held.Conn, name, stmt) })
 		errResponse = r.Request.ErrorResponse
 		return err
 	})
@@ -85,15 +85,15 @@ func prepareEmptyStatement(r *relay.Relay, name string) error {
 	r.Held.Conn.Statements.Placeholder = name
 	r.Request.Parse(name, []byte{0, 0, 0}, exchange.Step{})
 	r.Request.Sync()
-	return r.Await()
+	return r.AwaitQueries()
 }
 
 // useClientStatementNames replaces the shared statements on the held connection with all of the
 // session's statements under the client's names. A statement that can no longer be prepared is
 // tried again when it is used.
 func useClientStatementNames(r *relay.Relay) error {
-	return r.Internally(func() error {
-		err := r.IgnoringErrors(func() { r.Queue.ParseAllUnderClientNames(r.Request.Sync) })
+	return r.RunQueries(func() error {
+		err := r.QueryIgnoringErrors(func() { r.Queue.ParseAllUnderClientNames(r.Request.Sync) })
 		for name, stmt := range r.Statements.All() {
 			// in a transaction, one failed Parse makes the later ones fail
 			if _, ok := r.Held.Conn.Statements.Own[name]; !ok && err == nil && (r.Txn.ServerStatus() == wire.InTx || r.Settings.HasOtherRole(stmt)) {
@@ -114,7 +114,7 @@ func DetectDeallocateAll(r *relay.Relay, run func(func() error) error) error {
 	}
 	var remaining string
 	err := run(func() (err error) {
-		remaining, err = r.Value(CountMarkerQuery)
+		remaining, err = r.QueryValue(CountMarkerQuery)
 		return err
 	})
 	if err == nil && r.Held.Conn != nil && remaining == "0" {
@@ -133,8 +133,8 @@ var CountMarkerQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_s
 func UseSharedStatementNames(r *relay.Relay, run func(func() error) error) error {
 	var remaining string
 	err := run(func() (err error) {
-		if remaining, err = r.Value(StatementNamesQuery); err == nil {
-			_, err = r.Value("DEALLOCATE ALL")
+		if remaining, err = r.QueryValue(StatementNamesQuery); err == nil {
+			_, err = r.QueryValue("DEALLOCATE ALL")
 		}
 		return err
 	})

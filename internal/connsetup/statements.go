@@ -29,7 +29,7 @@ func PrepareFirstStatement(r *relay.Relay) error {
 	if !r.Settings.HasOtherRole(st.Stmt) && (r.Txn.IsOnServer() || sqltext.IsRead(c.Class.Kind)) || r.Queue.IsPrepared(st.Stmt, st.Name) {
 		return nil
 	}
-	return r.Internally(func() error {
+	return r.RunQueries(func() error {
 		err := prepareUnderEitherRole(r, st.Stmt, func() { r.Queue.EnsurePrepared(r.Held.Conn, st.Stmt, st.Name) })
 		// The batch would wait for the same lock again.
 		if err == nil && (c.FailedWith(sqlstate.QueryCanceled) || c.FailedWith(sqlstate.LockNotAvailable)) {
@@ -44,13 +44,13 @@ func PrepareFirstStatement(r *relay.Relay) error {
 func prepareUnderEitherRole(r *relay.Relay, stmt *prepared.Statement, queue func()) error {
 	c := &r.Request.Cycle
 	c.ErrorResponse = nil
-	err := r.IgnoringErrors(queue)
+	err := r.QueryIgnoringErrors(queue)
 	if err != nil || !r.Settings.HasOtherRole(stmt) || !c.FailedWith(sqlstate.InsufficientPrivilege) {
 		return err
 	}
 	c.RestoresRole = true
 	defer func() { c.RestoresRole = false }()
-	return r.IgnoringErrors(queue)
+	return r.QueryIgnoringErrors(queue)
 }
 
 // PrepareDescribedStatements prepares, in a separate round trip, the statements that the batch
@@ -73,10 +73,10 @@ func PrepareDescribedStatements(r *relay.Relay, b *request.Batch, preQueries []s
 		case st.Stmt.Unnamed && connStmts.Unnamed == st.Stmt.ID && len(preQueries) == 0, !st.Stmt.Unnamed && r.Queue.IsPrepared(st.Stmt, st.Name):
 			continue
 		}
-		err := r.Internally(func() error {
+		err := r.RunQueries(func() error {
 			r.Queue.EnsureBuffer()
 			for _, sql := range preQueries {
-				r.Queue.Query(sql)
+				r.Queue.AddQuery(sql)
 			}
 			r.Queue.EnsurePrepared(r.Held.Conn, st.Stmt, st.Name)
 			return r.SyncAndAwait()

@@ -163,7 +163,7 @@ var errSimpleOnly = &wire.Error{
 	Hint: "Use psql, or configure the driver to use the simple query protocol.",
 }
 
-// runCommand calls c.Console.Run outside the event loop and waits for the result. It cancels the
+// runCommand calls Console.Run outside the event loop and waits for the result. It cancels the
 // call's context if the client cancels or disconnects, or the proxy shuts down.
 func (c *Client) runCommand(text string) (tables []Table, err error) {
 	ctx, stop := context.WithCancel(c.Context)

@@ -13,10 +13,10 @@ const (
 	oidSnapshot = 5061 // pg_current_snapshot()
 )
 
-// Query queues an internal query. In a transaction it uses the extended protocol, because a
+// AddQuery queues an internal query. In a transaction it uses the extended protocol, because a
 // Query would drop the client's unnamed portal and statement (exec_simple_query in
 // tcop/postgres.c).
-func (q *Queue) Query(sql string) {
+func (q *Queue) AddQuery(sql string) {
 	if q.Txn.ServerStatus() == wire.InTx {
 		q.Request.ExtendedQuery(sql)
 	} else {
@@ -24,15 +24,15 @@ func (q *Queue) Query(sql string) {
 	}
 }
 
-// LSNCall queues a call of a function that returns an LSN, after the messages already queued.
-func (q *Queue) LSNCall(oid uint32) {
+// AddLSNCall queues a call of a function that returns an LSN, after the messages already queued.
+func (q *Queue) AddLSNCall(oid uint32) {
 	q.Request.Call(oid, exchange.ResultLSN)
 	q.Request.LsnQueued, q.Request.LSN = true, 0
 }
 
-// SnapshotCall queues a call of pg_current_snapshot, which shows which transactions have
+// AddSnapshotCall queues a call of pg_current_snapshot, which shows which transactions have
 // finished on the server.
-func (q *Queue) SnapshotCall() {
+func (q *Queue) AddSnapshotCall() {
 	q.Request.Call(oidSnapshot, exchange.ResultSnapshot)
 	q.Request.Snapshot = topology.Snapshot{}
 }

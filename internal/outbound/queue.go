@@ -68,16 +68,16 @@ func (q *Queue) ReleaseBuffer() {
 	q.Request.Out, q.buf = nil, nil
 }
 
-// Batch queues the batch for the held connection, with the internal queries that go before and
+// AddBatch queues the batch for the held connection, with the internal queries that go before and
 // after it.
-func (q *Queue) Batch(b *request.Batch, preQueries []string) {
+func (q *Queue) AddBatch(b *request.Batch, preQueries []string) {
 	c := &q.Request.Cycle
 	c.ResponseHeld = c.Retryable || q.Pending != nil
 	q.EnsureBuffer()
 	if c.InReadOnlyBlock {
 		preQueries = append(preQueries, "BEGIN READ ONLY")
 	}
-	if q.Unsent(q.Held.Conn, preQueries); c.InReadOnlyBlock {
+	if q.AddUnsent(q.Held.Conn, preQueries); c.InReadOnlyBlock {
 		q.Request.Call(InsertLSN, exchange.ResultLSN) // under the read's locks, so that a rewrite of its tables is before the read or after this LSN
 		q.Request.Query("COMMIT", exchange.Step{})
 		c.MarkQueued()
@@ -94,10 +94,10 @@ func (q *Queue) Batch(b *request.Batch, preQueries []string) {
 	}
 }
 
-// Unsent appends the batch's unsent messages to the output for conn, after the internal queries
+// AddUnsent appends the batch's unsent messages to the output for conn, after the internal queries
 // in preQueries. It replaces the client's statement names with those used on the server, and adds a
 // Parse for each statement that must first be prepared on conn.
-func (q *Queue) Unsent(conn *backend.Conn, preQueries []string) {
+func (q *Queue) AddUnsent(conn *backend.Conn, preQueries []string) {
 	c := &q.Request.Cycle
 	if (q.Held.OnLeader || q.Txn.IsOnServer()) && q.Session.VerifiesCommits() {
 		q.Request.ScanForSuppressedWarnings()
@@ -115,7 +115,7 @@ func (q *Queue) ExpectResponses() {
 	unsent, buf := q.Request.Out, q.buf
 	q.Request.Out, q.buf = nil, nil
 	q.EnsureBuffer()
-	q.Unsent(q.Held.Conn, nil)
+	q.AddUnsent(q.Held.Conn, nil)
 	q.ReleaseBuffer()
 	q.Request.Out, q.buf = unsent, buf
 }
@@ -127,10 +127,10 @@ func (q *Queue) rewriteAndQueueMessages(conn *backend.Conn, preQueries []string,
 	var buf [8]exchange.Step
 	unsent := c.TakeUnsent(buf[:0])
 	if q.Pending != nil {
-		q.PendingSettings(len(unsent) > 0 && unsent[0].Type == wire.Query)
+		q.AddPendingSettings(len(unsent) > 0 && unsent[0].Type == wire.Query)
 	}
 	for _, sql := range preQueries {
-		q.Query(sql)
+		q.AddQuery(sql)
 	}
 	if c.NeedsClientNames {
 		c.NeedsClientNames = false
@@ -166,7 +166,7 @@ func (q *Queue) rewriteAndQueueMessage(conn *backend.Conn, st exchange.Step) {
 	case st.Form == exchange.FormBlocked:
 		q.queueFailureForBlockedStatement(&st, msg)
 	case connStmts.Own != nil:
-		if q.MessageWithClientName(conn, &st, msg); st.Type == wire.Parse && !st.Stmt.Unnamed {
+		if q.AddMessageWithClientName(conn, &st, msg); st.Type == wire.Parse && !st.Stmt.Unnamed {
 			q.Request.Track(st)
 			q.queueDescribe(st.Name, st)
 			return

@@ -63,9 +63,9 @@ func (q *Queue) PlanSettings() bool {
 // default.
 const beginSettingsTxn = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
-// PendingSettings queues the commands that apply the session's settings to the connection.
+// AddPendingSettings queues the commands that apply the session's settings to the connection.
 // beforeQuery is true if a Query message follows immediately.
-func (q *Queue) PendingSettings(beforeQuery bool) {
+func (q *Queue) AddPendingSettings(beforeQuery bool) {
 	p, c := q.Pending, &q.Request.Cycle
 	q.Pending = nil
 	switch {
@@ -102,9 +102,9 @@ func (q *Queue) RestoreConnSettingsAfterRollback() {
 	}
 }
 
-// SettingsQuery queues a query for the values of the named settings. The argument set is true
+// AddSettingsQuery queues a query for the values of the named settings. The argument set is true
 // if those settings are known to have been set.
-func (q *Queue) SettingsQuery(names []string, set bool) {
+func (q *Queue) AddSettingsQuery(names []string, set bool) {
 	var reset []string
 	if q.Request.HasExecute {
 		reset = q.Settings.CustomResetBy(&q.Request.Class)

@@ -72,10 +72,10 @@ func (q *Queue) ParseUnderClientName(conn *backend.Conn, name string, stmt *prep
 	conn.Statements.Own[name] = struct{}{}
 }
 
-// MessageWithClientName queues one client message for a connection on which statements are
+// AddMessageWithClientName queues one client message for a connection on which statements are
 // prepared under the client's own names. The message is forwarded unchanged, and the server
 // resolves the name.
-func (q *Queue) MessageWithClientName(conn *backend.Conn, st *exchange.Step, msg []byte) {
+func (q *Queue) AddMessageWithClientName(conn *backend.Conn, st *exchange.Step, msg []byte) {
 	connStmts := &conn.Statements
 	usesStatement := st.Type == wire.Bind || st.Type == wire.Describe && st.TargetType == 'S'
 	st.NameChange = exchange.NamesUnchanged // an earlier attempt to run the batch may have set the field

@@ -111,7 +111,7 @@ func (r *Relay) forwardRestOfBatch() error {
 	}
 	r.Request.NeedsClientNames = b.Class.Prepared > route.PreparedEnds && r.Held.Conn.Statements.Own == nil
 	r.mergeClassIntoRunningBatch(b.Class, b.NumStatements)
-	r.Queue.Unsent(r.Held.Conn, nil)
+	r.Queue.AddUnsent(r.Held.Conn, nil)
 	if r.Request.ForwardedBytes += b.Size; r.Request.ForwardedBytes >= longBatchPeriod && !b.Complete {
 		r.dropCompletedSteps()
 		r.Request.ForwardedBytes, flush = 0, true // the Flush completes the remaining steps before the next call
@@ -121,7 +121,7 @@ func (r *Relay) forwardRestOfBatch() error {
 	}
 	r.Client.In.Consume(b.Size)
 	r.Request.AwaitingSync = !b.Complete
-	r.RespondItself()
+	r.respondItself()
 	return r.flushUnlessEarly()
 }
 
@@ -182,7 +182,7 @@ func (r *Relay) forwardLongMessage(typ byte, size int) error {
 			rest = after
 		} else if st.Stmt != nil {
 			st.Name = string(name)
-			r.Queue.MessageWithClientName(r.Held.Conn, &st, nil)
+			r.Queue.AddMessageWithClientName(r.Held.Conn, &st, nil)
 		} else {
 			r.Queue.CloseOtherSessionsStatement(r.Held.Conn, name)
 		}

@@ -13,24 +13,20 @@ import (
 // This file runs internal queries on the held connection. The wrapper to use depends on the state
 // of the client's batch:
 //
-//   - Silently: the batch has been read but not sent. Notices and parameter reports are
+//   - RunSilentQueries: the batch has been read but not sent. Notices and parameter reports are
 //     dropped, so the query can be repeated on another connection.
-//   - Internally: no client message awaits a response. The server's asynchronous messages are
+//   - RunQueries: no client message awaits a response. The server's asynchronous messages are
 //     forwarded to the client in order.
-//   - queryAfterBatch: the batch has its response, and the session is idle. If the connection is lost and held session
-//     state, the session ends, as it would on a direct connection.
 //
-// Inside a wrapper, Value runs SQL, and LSN calls a function by OID,
-// which is the cheapest way to get one value. TxnStatus returns the resulting transaction
-// status. Query, LSNCall and SnapshotCall only append messages, so they can be sent
-// together with the client's batch (see runBatch).
+// Inside a wrapper, QueryValue runs SQL, and QueryLSN calls a function by OID, which is the cheapest way to get one value.
+// The methods of outbound.Queue only append messages, so those can be sent together with the client's batch.
 //
 // In a transaction, an internal query uses the extended protocol and its own name, because a Query
 // would drop the client's unnamed portal.
 
-// Silently executes the proxy's own queries, by calling the run function, while the client's
+// RunSilentQueries executes the proxy's own queries, by calling the run function, while the client's
 // batch waits. Any output that they produce for the client is discarded.
-func (r *Relay) Silently(run func() error) error {
+func (r *Relay) RunSilentQueries(run func() error) error {
 	saved := r.Request.Replace(request.Cycle{})
 	r.Request.Steps = r.Request.Loop.TakeSteps()
 	defer func() {
@@ -45,13 +41,13 @@ func (r *Relay) Silently(run func() error) error {
 	return err
 }
 
-// Internally executes the proxy's own queries, by calling the run function, while no client
+// RunQueries executes the proxy's own queries, by calling the run function, while no client
 // message awaits a response. It first applies the session's pending settings, and it forwards the
 // server's asynchronous messages to the client.
 //
 // If a query aborts the client's transaction, the batch fails with that error, even if it has already run
 // (reportAbortedTxn). Otherwise a COMMIT would roll back without any error.
-func (r *Relay) Internally(run func() error) error {
+func (r *Relay) RunQueries(run func() error) error {
 	inClientTxn := cmp.Or(r.Request.ReadyStatus, r.Txn.ServerStatus()) == wire.InTx
 	// On a direct connection, a cancel does nothing once the statement has completed.
 	saved := r.Request.Replace(request.Cycle{Internal: true, IgnoresCancel: r.Request.ReadyStatus == wire.InTx})
@@ -60,7 +56,7 @@ func (r *Relay) Internally(run func() error) error {
 	}
 	if r.Queue.Pending != nil {
 		r.Queue.EnsureBuffer()
-		r.Queue.PendingSettings(false)
+		r.Queue.AddPendingSettings(false)
 	}
 	err := run()
 	if c := &r.Request.Cycle; err == nil && inClientTxn && c.InternalStatus == wire.Failed && !c.RepeatsStatement {
@@ -79,47 +75,47 @@ func (r *Relay) Internally(run func() error) error {
 	return r.Flush()
 }
 
-// TxnStatus calls the queue function to append internal queries, runs them, and returns the
+// QueryTxnStatus calls the queue function to append internal queries, runs them, and returns the
 // resulting transaction status.
-func (r *Relay) TxnStatus(queue func()) (status byte, err error) {
-	err = r.Internally(func() error {
+func (r *Relay) QueryTxnStatus(queue func()) (status byte, err error) {
+	err = r.RunQueries(func() error {
 		r.Queue.EnsureBuffer()
 		queue()
-		err := r.Await()
+		err := r.AwaitQueries()
 		status = r.Request.InternalStatus
 		return err
 	})
 	return status, err
 }
 
-// Value runs an internal query and returns the first column of its last row. The result is
+// QueryValue runs an internal query and returns the first column of its last row. The result is
 // empty if the query fails or returns no row.
-func (r *Relay) Value(sql string) (string, error) {
+func (r *Relay) QueryValue(sql string) (string, error) {
 	c := &r.Request.Cycle
 	r.Queue.EnsureBuffer()
 	first := len(c.Steps)
-	r.Queue.Query(sql)
+	r.Queue.AddQuery(sql)
 	for i := first; i < len(c.Steps); i++ {
 		c.Steps[i].Result = exchange.ResultText
 	}
 	c.Text = ""
-	err := r.Await()
+	err := r.AwaitQueries()
 	return c.Text, err
 }
 
-// LSN calls the function with the given OID and returns its result as an LSN, or 0 if the
+// QueryLSN calls the function with the given OID and returns its result as an LSN, or 0 if the
 // server returned none.
-func (r *Relay) LSN(oid uint32) (lsn.LSN, error) {
+func (r *Relay) QueryLSN(oid uint32) (lsn.LSN, error) {
 	r.Queue.EnsureBuffer()
-	r.Queue.LSNCall(oid)
-	err := r.Await()
+	r.Queue.AddLSNCall(oid)
+	err := r.AwaitQueries()
 	r.Request.LsnQueued = false
 	return r.Request.LSN, err
 }
 
-// Await sends the queued internal messages and waits for all their responses. No
+// AwaitQueries sends the queued internal messages and waits for all their responses. No
 // client message may be pending.
-func (r *Relay) Await() error {
+func (r *Relay) AwaitQueries() error {
 	r.Request.MarkQueued()
 	ready := r.Request.ReadyStatus
 	r.Request.ReadyStatus = wire.Idle // a nonzero status keeps the relay loop from waiting for the ReadyForQuery of a client request
@@ -131,26 +127,26 @@ func (r *Relay) Await() error {
 // SyncAndAwait ends the queued internal messages with a Sync and waits for their responses.
 func (r *Relay) SyncAndAwait() error {
 	r.Request.Sync()
-	return r.Await()
+	return r.AwaitQueries()
 }
 
-// IgnoringErrors calls the queue function to append internal messages, and runs them. In a
+// QueryIgnoringErrors calls the queue function to append internal messages, and runs them. In a
 // transaction it uses a savepoint, so that an error does not abort the client's transaction.
-func (r *Relay) IgnoringErrors(queue func()) error {
+func (r *Relay) QueryIgnoringErrors(queue func()) error {
 	r.Queue.EnsureBuffer()
 	if r.Txn.ServerStatus() == wire.InTx {
-		r.Queue.Query("SAVEPOINT lsnproxy_names")
+		r.Queue.AddQuery("SAVEPOINT lsnproxy_names")
 	}
 	queue()
 	r.Request.Sync()
-	if err := r.Await(); err != nil || r.Txn.ServerStatus() != wire.InTx {
+	if err := r.AwaitQueries(); err != nil || r.Txn.ServerStatus() != wire.InTx {
 		return err
 	}
 	if r.Request.InternalStatus == wire.Failed {
-		if _, err := r.Value("ROLLBACK TO SAVEPOINT lsnproxy_names"); err != nil {
+		if _, err := r.QueryValue("ROLLBACK TO SAVEPOINT lsnproxy_names"); err != nil {
 			return err
 		}
 	}
-	_, err := r.Value("RELEASE SAVEPOINT lsnproxy_names")
+	_, err := r.QueryValue("RELEASE SAVEPOINT lsnproxy_names")
 	return err
 }

@@ -82,7 +82,7 @@ type Relay struct {
 // reading from the server.
 func (r *Relay) Run() error {
 	c, server := &r.Request.Cycle, r.Held.Conn.Net
-	r.RespondItself()
+	r.respondItself()
 	if !c.ResponseHeld && c.AwaitingSync {
 		if err := r.flushUnlessEarly(); err != nil { // the client may be waiting for this output
 			return err

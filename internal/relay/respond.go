@@ -26,7 +26,7 @@ func (r *Relay) RespondWithoutServer() error {
 		r.Request.Steps = r.Request.Steps[:len(r.Request.Steps)-1]
 	}
 	r.Client.In.Consume(r.Request.BatchLen)
-	r.RespondItself()
+	r.respondItself()
 	if r.Request.ReadyStatus != 0 {
 		return r.SendReadyForQuery()
 	}

@@ -227,12 +227,12 @@ func (r *Relay) recordCompletedStep(st *exchange.Step) {
 	case st.Type == wire.Close && st.TargetType == 'S': // the server received this Close because the connection uses the client's statement names
 		r.Statements.Forget(st.Name)
 	}
-	r.RespondItself()
+	r.respondItself()
 }
 
-// RespondItself generates the responses to the messages at the front of the pending queue
+// respondItself generates the responses to the messages at the front of the pending queue
 // that the proxy handles itself, without the server.
-func (r *Relay) RespondItself() {
+func (r *Relay) respondItself() {
 	for st := r.Request.TakeForProxy(); st != nil; st = r.Request.TakeForProxy() {
 		typ := byte(wire.ParseComplete)
 		switch {
@@ -266,7 +266,7 @@ func (r *Relay) handleReadyForQuery(msg []byte, offset int) error {
 		if st.SyncsSettings() && c.InternalStatus == wire.Idle {
 			c.ResponseHeld = c.Retryable
 		}
-		r.RespondItself()
+		r.respondItself()
 		return nil
 	}
 	if c.MayGetExtraReady() {

@@ -51,6 +51,7 @@ func isBlockable(class *route.Class) bool {
 	return class.Reason != route.ReasonTransaction && class.Reason != route.ReasonSavepoint && class.Kind != route.Empty
 }
 
+// BlockedError returns the client's error for a blocked statement.
 func BlockedError(f route.Fingerprint) *wire.Error {
 	return &wire.Error{
 		Code: sqlstate.InsufficientPrivilege, Message: "statement is blocked by the administrator",

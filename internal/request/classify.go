@@ -32,7 +32,7 @@ func (r *Request) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fin
 }
 
 // ClassifyUnreadMessage returns the class of the statement in a client message that has not been added to a
-// Batch. ok is false if it has none, or binds one whose Parse is unread too.
+// batch. ok is false if it has none, or binds one whose Parse is unread too.
 func (r *Request) ClassifyUnreadMessage(typ byte, body []byte) (class route.Class, ok bool) {
 	first, rest, _ := wire.CString(body)
 	second, _, _ := wire.CString(rest)
@@ -49,6 +49,7 @@ func (r *Request) ClassifyUnreadMessage(typ byte, body []byte) (class route.Clas
 	return class, false
 }
 
+// ClassifyStatement returns the class of a prepared statement in this session.
 func (r *Request) ClassifyStatement(st *prepared.Statement) route.Class {
 	c, _ := r.classifyStatementWithHint(st)
 	return c

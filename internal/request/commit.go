@@ -107,7 +107,7 @@ func WritesNothing(class *route.Class) bool {
 const minMessagesSetting = "client_min_messages"
 
 // RecordCommitRisks records whether the commits of the batch that is about to be sent could be
-// cancelled without a warning. It is called only with Options.SyncCommits.
+// cancelled without a warning. It is called only with session.Options.SyncCommits.
 func (r *Request) RecordCommitRisks() {
 	conn := r.Held.Conn
 	if !r.Txn.IsOnServer() {
@@ -120,7 +120,7 @@ func (r *Request) RecordCommitRisks() {
 
 // ScanForSuppressedWarnings records whether the unsent messages of the batch may change
 // client_min_messages. The proxy does not track a setting's value inside a transaction, so any
-// mention of the name counts, even in a parameter. It is called only with Options.SyncCommits.
+// mention of the name counts, even in a parameter. It is called only with session.Options.SyncCommits.
 func (r *Request) ScanForSuppressedWarnings() {
 	c := &r.Cycle
 	mentions := func(text []byte) bool {

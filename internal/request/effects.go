@@ -122,6 +122,7 @@ func (r *Request) InvalidateCatalogAfterDDL() {
 	r.Txn.ForgetDDL()
 }
 
+// InvalidateCatalogIfRanDDL is like InvalidateCatalogAfterDDL, for a transaction that may still be open.
 func (r *Request) InvalidateCatalogIfRanDDL() {
 	if r.Txn.MayHave(txn.DDL) {
 		r.Held.DDLCatalogLoad = r.DB.Invalidate()

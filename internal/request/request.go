@@ -63,11 +63,9 @@ type Request struct {
 // statement that is too long to store pins its session to the connection that prepared it.
 const maxParseLen = 32 << 20
 
-const (
-	// MaxHeldBytes limits how many bytes of a batch or its response the proxy buffers so that it
-	// can retry the batch on another connection.
-	MaxHeldBytes = 256 << 10
-)
+// MaxHeldBytes limits how many bytes of a batch or its response the proxy buffers so that it
+// can retry the batch on another connection.
+const MaxHeldBytes = 256 << 10
 
 // Read reads from the client until the buffer holds a complete batch, or the part of a batch
 // that must be forwarded now. It appends each message to r.Steps, the queue of messages that

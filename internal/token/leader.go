@@ -131,6 +131,7 @@ func (l *leaderSnapshotCache) TryStartRefresh() bool {
 		l.queriedAt.CompareAndSwap(queriedAt, int64(now))
 }
 
+// Store replaces the snapshot.
 func (l *leaderSnapshotCache) Store(s topology.Snapshot, epoch uint64) {
 	l.latest.Store(&epochSnapshot{s, epoch})
 }

@@ -18,8 +18,8 @@ func HasPerStatementSnapshots(r *relay.Relay) (bool, error) {
 		return perStatement, nil
 	}
 	var level string
-	err := r.Internally(func() (err error) {
-		level, err = r.Value("SHOW transaction_isolation")
+	err := r.RunQueries(func() (err error) {
+		level, err = r.QueryValue("SHOW transaction_isolation")
 		return err
 	})
 	if record.TookSnapshot() { // until then, the level can change
@@ -39,8 +39,8 @@ func CanContinueElsewhere(r *relay.Relay) (bool, error) {
 		return false, err
 	}
 	var cursors string
-	err := r.Internally(func() (err error) {
-		cursors, err = r.Value(OpenCursorsQuery(restorable))
+	err := r.RunQueries(func() (err error) {
+		cursors, err = r.QueryValue(OpenCursorsQuery(restorable))
 		return err
 	})
 	return cursors == "0" && err == nil, err
@@ -76,8 +76,8 @@ func LeadingCommitOrRollback(r *relay.Relay) (text []byte, class route.Class, er
 // about multiple statements counts only if the client also sent the string in a Parse.
 func checkSyntax(r *relay.Relay, text []byte) (ok bool, err error) {
 	query := r.Request.Steps[0].Type == wire.Query
-	err = r.Internally(func() error {
-		err := r.IgnoringErrors(func() { r.Request.ParseAsScratch(append(text, 0, 0, 0)) })
+	err = r.RunQueries(func() error {
+		err := r.QueryIgnoringErrors(func() { r.Request.ParseAsScratch(append(text, 0, 0, 0)) })
 		ok = r.Request.ErrorResponse == nil || query && string(wire.Field(r.Request.ErrorResponse, 'R')) == "exec_parse_message"
 		return err
 	})
@@ -87,9 +87,9 @@ func checkSyntax(r *relay.Relay, text []byte) (ok bool, err error) {
 // LocksSequence reports whether the transaction may have locked a sequence once the server has parsed a statement.
 func LocksSequence(r *relay.Relay, text string) (bool, error) {
 	var locked string
-	err := r.Internally(func() (err error) {
-		if err = r.IgnoringErrors(func() { r.Request.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
-			locked, err = r.Value(LockedSequencesQuery)
+	err := r.RunQueries(func() (err error) {
+		if err = r.QueryIgnoringErrors(func() { r.Request.ParseAsScratch(append([]byte(text), 0, 0, 0)) }); err == nil {
+			locked, err = r.QueryValue(LockedSequencesQuery)
 		}
 		return err
 	})

@@ -37,9 +37,9 @@ func Replay(r *relay.Relay, b *request.Batch, afterBegin func() []string) error 
 func runReplayStep(r *relay.Relay, step *txn.Step, afterBegin func() []string) error {
 	queue := func() { queueReplayStep(r, step, afterBegin) }
 	if step.Kind == txn.TryInPortal || step.Kind == txn.EmptyPortal {
-		return r.Internally(func() error { return r.IgnoringErrors(queue) })
+		return r.RunQueries(func() error { return r.QueryIgnoringErrors(queue) })
 	}
-	status, err := r.TxnStatus(queue)
+	status, err := r.QueryTxnStatus(queue)
 	r.Txn.ServerReported(status)
 	return err
 }
@@ -47,10 +47,10 @@ func runReplayStep(r *relay.Relay, step *txn.Step, afterBegin func() []string) e
 func queueReplayStep(r *relay.Relay, step *txn.Step, afterBegin func() []string) {
 	r.Request.RepeatsStatement = true
 	for _, sql := range r.Request.Reuse.ClearSequenceStateBeforeTxn() {
-		r.Queue.Query(sql)
+		r.Queue.AddQuery(sql)
 	}
 	if step.Kind == txn.RunSQL {
-		r.Queue.Query(step.SQL)
+		r.Queue.AddQuery(step.SQL)
 	} else {
 		stmt, bind := step.Portal.Bound()
 		name, body := step.Portal.Name(), stmt.ParseBody(r.Held.Conn.DatabaseOID)
@@ -84,7 +84,7 @@ func WithoutRows(body []byte, standardStrings bool) []byte {
 // Recover runs the given ROLLBACK TO SAVEPOINT or ROLLBACK AND CHAIN command to make a
 // failed transaction usable again. The resulting parameter changes are reported to the client.
 func Recover(r *relay.Relay, text string) error {
-	status, err := r.TxnStatus(func() {
+	status, err := r.QueryTxnStatus(func() {
 		r.Request.ForwardParams = true
 		r.Request.ExtendedQuery(text)
 	})
@@ -100,7 +100,7 @@ func ClosePortals(r *relay.Relay, portals ...*txn.Portal) error {
 	if len(portals) == 0 {
 		return nil
 	}
-	return r.Internally(func() error {
+	return r.RunQueries(func() error {
 		r.Queue.EnsureBuffer()
 		for _, p := range portals {
 			r.Txn.Record().ClosePortal(p.Name())
