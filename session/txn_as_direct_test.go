@@ -271,3 +271,16 @@ func TestServerTimeoutsEndDeferredTxn(t *testing.T) {
 		expectEnd(r, "25P04")
 	}
 }
+
+// A request can close a portal and then fail. A move must not open the portal again. The control is a portal whose Close the
+// server has skipped.
+func TestPortalClosedBeforeError(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, tenantSchema, nil)
+	r := p.dialRaw(t, nil)
+	startTxnOnFollower(t, p, r, messageTurn(parse("", "select 1"), bind("closed", ""), execute("closed", 0), bind("kept", ""), execute("kept", 0), sync))
+	r.mustRun("savepoint s")
+	r.exchange(messageTurn(closeMsg('P', "closed"), describeMsg('S', "missing"), closeMsg('P', "kept"), sync))
+	r.mustRun("rollback to s", "select pg_advisory_xact_lock(1)")
+	r.expectRow("select string_agg(name, ' ') from pg_cursors", "kept")
+}

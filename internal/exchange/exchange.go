@@ -209,10 +209,14 @@ func (x *Exchange) Executed() (steps []Step, failed bool) {
 	return x.Steps[:last+1], true
 }
 
-// PortalEvents yields what the messages of a successful batch have done to the portals in Step.Portal.
+// PortalEvents yields what the batch's messages have done to the portals in Step.Portal, up to the first that has failed.
 func (x *Exchange) PortalEvents(yield func(txn.PortalEvent) bool) {
-	for i := range x.Steps {
-		st := &x.Steps[i]
+	steps := x.Steps
+	if x.HasFailed() {
+		steps = steps[:x.failed-1]
+	}
+	for i := range steps {
+		st := &steps[i]
 		event := txn.PortalEvent{Kind: txn.Executed, Portal: st.Portal}
 		switch {
 		case st.Type == wire.Query && st.Action == ActionForward:

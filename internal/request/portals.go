@@ -59,7 +59,7 @@ func (r *Request) newPortal(stmt *prepared.Statement, bind []byte) *txn.Portal {
 	return txn.NewPortal(string(name), stmt, &class, rest)
 }
 
-// PortalChanges yields what the messages of a successful batch have done to the portals of LinkMessagesToPortals.
+// PortalChanges yields what the batch's successful messages have done to the portals of LinkMessagesToPortals.
 func (c *Cycle) PortalChanges() iter.Seq[txn.PortalEvent] {
 	return func(yield func(txn.PortalEvent) bool) {
 		if !c.HasExecute || c.Class.Frees&route.PinCursor == 0 || yield(txn.PortalEvent{Kind: txn.AnyClosed}) {

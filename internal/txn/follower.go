@@ -212,6 +212,7 @@ func (t *Txn) RecordOnFollower(b *Batch, o *Outcome, policy *placement.Policy) {
 	case o.Failed || t.Status() != wire.InTx: // any rollback undoes the statements before the error, unless they have made a savepoint
 		r.incomplete = r.incomplete || o.FailedLate && b.MayUseSavepoints
 		r.hasSnapshot = r.hasSnapshot || b.TakesSnapshot && o.FailedAfterSnapshot
+		r.keepClosed(o.Portals)
 	default:
 		r.AddBatch(b.Entry, o.Portals)
 		r.incomplete, r.hasSnapshot = r.incomplete || b.Unrecorded, r.hasSnapshot || b.TakesSnapshot

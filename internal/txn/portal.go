@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"iter"
 	"slices"
 	"strings"
 
@@ -59,7 +60,7 @@ func (p *Portal) Bound() (Statement, []byte) { return p.stmt, p.bind }
 // isFinished reports whether the portal can be opened again on another server.
 func (p *Portal) isFinished() bool { return p.stmt != nil && p.completed && !p.mayBeClosed }
 
-// PortalEvent is something that a message of a successful batch has done to portals.
+// PortalEvent is something that a successful message has done to portals.
 type PortalEvent struct {
 	Kind   PortalEventKind
 	Portal *Portal
@@ -102,6 +103,18 @@ func (r *Record) applyPortalEvent(event PortalEvent) {
 	case AnyClosed:
 		for _, p := range r.portals {
 			p.mayBeClosed = true
+		}
+	}
+}
+
+// keepClosed applies those events of a failed batch that a rollback does not undo.
+func (r *Record) keepClosed(events iter.Seq[PortalEvent]) {
+	for event := range events {
+		switch event.Kind {
+		case Bound: // it has replaced the unnamed portal, or had no predecessor
+			r.ClosePortal(event.Portal.name)
+		case Closed, UnnamedDropped, AnyClosed:
+			r.applyPortalEvent(event)
 		}
 	}
 }
