@@ -35,8 +35,8 @@ var importRules = map[string]allowedImports{
 	"internal/pgproc":      {},
 	"lagwatch":             {"topology reactor lsn internal/servers", "pgx"},
 	"pool":                 {"backend reactor topology", ""},
-	"backend":              {"topology reactor wire lsn internal/auth internal/servers", "pgx"},
-	"internal/servers":     {"lsn reactor internal/auth", "pgx"},
+	"backend":              {"topology reactor wire lsn internal/auth internal/servers internal/virtualnet", "pgx"},
+	"internal/servers":     {"lsn reactor internal/auth internal/virtualnet", "pgx"},
 	"internal/login":       {"internal/clienterr internal/auth internal/placement pool lagwatch backend topology reactor wire", ""},
 	"internal/clienterr":   {"internal/auth pool backend wire", ""},
 	"internal/readplan":    {"internal/memory internal/placement route lagwatch topology lsn", ""},
@@ -59,7 +59,8 @@ var importRules = map[string]allowedImports{
 	"election":             {"lsn", "memberlist raft bbolt protobuf"},
 	"lsn":                  {},
 	"wire":                 {},
-	"reactor":              {},
+	"reactor":              {"internal/virtualnet", ""},
+	"internal/virtualnet":  {},
 	"internal/certs":       {"reactor", ""},
 	"internal/auth":        {"", "stringprep x/text"},
 	"internal/handover":    {},
@@ -110,6 +111,7 @@ var importRules = map[string]allowedImports{
 	"pgcluster/pgtest":             {"pgcluster", "pgx"},
 	"internal/testkit/history":     {"", "pgx porcupine"},
 	"internal/testkit/oracle":      {"", "pgx"},
+	"internal/testkit/scripted":    {"internal/virtualnet", "pgx"},
 	"internal/testkit/equivalence": {"wire internal/testkit/oracle", "pgx"},
 	"bench":                        {"pgcluster internal/ports bench/internal/process bench/internal/proxy", "pgx hdrhistogram"},
 	"bench/cmd/bench":              {"bench", ""},
@@ -130,7 +132,7 @@ var allowedInAllTests = allowedImports{
 // extraTestImports lists, by package, further packages that its tests may import, mostly from
 // higher layers. For example, the election simulation drives the failover plan, and the test of the
 // metrics page reads the counters that session defines.
-var extraTestImports = map[string]string{"election": "failover topology", "internal/agent": "failover election", "session": "internal/certs internal/config", "admin": "session", "internal/pgbouncer/convert": "internal/proxy", "internal/testkit/oracle": "internal/config internal/proxy"}
+var extraTestImports = map[string]string{"election": "failover topology", "internal/agent": "failover election", "session": "internal/certs internal/config", "admin": "session", "internal/pgbouncer/convert": "internal/proxy", "internal/testkit/oracle": "internal/config internal/proxy", "internal/testkit/scripted": "session lagwatch pool backend topology reactor lsn internal/config internal/placement"}
 
 // wireTestOnlyModule may be imported only by the tests of package wire, as a reference
 // implementation. It must never parse bytes from a socket (see docs/ARCHITECTURE.md).

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/virtualnet"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -209,7 +210,7 @@ func (c *Conn) Cancel() error { return c.CancelContext(context.Background()) }
 func (c *Conn) CancelContext(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
 	defer cancel()
-	raw, err := (&net.Dialer{}).DialContext(ctx, c.peer.Network(), c.peer.String())
+	raw, err := virtualnet.Dial(ctx, &net.Dialer{}, c.peer.Network(), c.peer.String())
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/lsnproxy/lsnproxy/internal/virtualnet"
 )
 
 // againError is the type of ErrAgain. It is a temporary net.Error, so crypto/tls stays usable after
@@ -56,6 +58,9 @@ func (c *Conn) Loop() *Loop { return c.loop }
 
 // Quiet returns the time since data was last received from the peer, or 0 if that is unknown.
 func (c *Conn) Quiet() time.Duration {
+	if virtualnet.Active != nil {
+		return virtualnet.Active.Quiet(c.fd)
+	}
 	if c.fd < 0 || c.unix {
 		return 0
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/clock"
+	"github.com/lsnproxy/lsnproxy/internal/virtualnet"
 )
 
 // Options are the engine's settings; the zero value of each means its default.
@@ -93,7 +94,11 @@ func newPollers(loops int) ([]poller, error) {
 			}
 			return nil, err
 		}
-		pollers = append(pollers, k)
+		if virtualnet.Active != nil {
+			pollers = append(pollers, virtualPoller{k, virtualnet.Active})
+		} else {
+			pollers = append(pollers, k)
+		}
 	}
 	return pollers, nil
 }

@@ -5,6 +5,8 @@ import (
 	"context"
 	"net"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/virtualnet"
 )
 
 // nextAddressDelay is how long a connection attempt runs alone before the host's next address is
@@ -35,7 +37,7 @@ func dialServer(ctx context.Context, network, address string) (net.Conn, error) 
 func dialFirstReachableIP(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	address := net.JoinHostPort(ips[0], port)
 	if len(ips) == 1 {
-		return dialer.DialContext(ctx, "tcp", address)
+		return virtualnet.Dial(ctx, &dialer, "tcp", address)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
