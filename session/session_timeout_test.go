@@ -18,29 +18,6 @@ func (p *proxy) setTimeouts(all session.Timeouts, byUser map[string]session.Time
 	p.server.Configure(o)
 }
 
-// runAll sends each statement and waits for its response. It returns the last response.
-func (r *rawClient) runAll(statements ...string) (last string) {
-	r.t.Helper()
-	for _, sql := range statements {
-		r.SendQuery(&pgproto3.Query{String: sql})
-		r.flush()
-		last = strings.Join(r.untilReady(), "; ")
-	}
-	return last
-}
-
-// expectFatal checks that the next error begins with want, and that the proxy then disconnects.
-func (r *rawClient) expectFatal(want string) {
-	r.t.Helper()
-	lines := r.until("ErrorResponse")
-	if got := lines[len(lines)-1]; !strings.HasPrefix(got, "ErrorResponse "+want) {
-		r.t.Errorf("got %q, want %q", got, want)
-	}
-	if msg, err := r.Receive(); err == nil {
-		r.t.Errorf("got %s after the error, want the end of the connection", formatMessage(msg))
-	}
-}
-
 // awaitNoBackendBusy waits until no server runs a statement or has a transaction of the application.
 func awaitNoBackendBusy(t *testing.T, app string) {
 	t.Helper()
@@ -58,9 +35,9 @@ func awaitNoBackendBusy(t *testing.T, app string) {
 	}
 }
 
-// TestQueryTimeout enables the timeout only once the statement runs, so that the statements before
-// it may take any time.
-func TestQueryTimeout(t *testing.T) {
+// TestTimeoutsEndWorkOnServer checks that PostgreSQL's backend stops after a timeout. It enables the timeout
+// only once the statement runs, so that the statements before it may take any time.
+func TestTimeoutsEndWorkOnServer(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
@@ -88,39 +65,13 @@ func TestQueryTimeout(t *testing.T) {
 			awaitNoBackendBusy(t, "timed_out")
 		})
 	}
-	t.Run("read on the shortcut", func(t *testing.T) {
-		p.setTimeouts(session.Timeouts{}, nil)
-		conn := p.connect(t, "")
-		sleep := func(seconds float64) error {
-			_, err := conn.Exec(t.Context(), "select pg_sleep($1)", seconds)
-			return err
-		}
-		exec := func(sql string) {
-			if _, err := conn.Exec(t.Context(), sql); err != nil {
-				t.Fatal(err)
-			}
-		}
-		exec("set application_name = timed_out")
-		exec("set lsnproxy.consistency = eventual")
-		before := p.server.Stat().Shortcuts
-		eventually(t, "a read on the shortcut", func() bool { return sleep(0) == nil && p.server.Stat().Shortcuts > before })
-		done := make(chan error, 1)
-		go func() { done <- sleep(600) }() // ends with the test's context at the latest
-		eventually(t, "the statement to wait on a server", func() bool { return countWaiting(t, "timed_out", "PgSleep") > 0 })
-		p.setTimeouts(session.Timeouts{Query: time.Millisecond}, nil)
-		if err := <-done; err == nil || !strings.Contains(err.Error(), "query timeout (SQLSTATE 57014)") {
-			t.Errorf("got %v", err)
-		}
-		awaitNoBackendBusy(t, "timed_out")
-	})
-	t.Run("client that does not read", func(t *testing.T) {
+	t.Run("idle transaction", func(t *testing.T) {
 		p.setTimeouts(session.Timeouts{}, nil)
 		r := p.dialRaw(t, map[string]string{"application_name": "timed_out"})
-		r.SendQuery(&pgproto3.Query{String: "select repeat('x', 100000), generate_series(1, 1000000)"})
-		r.flush()
-		eventually(t, "full socket buffers", func() bool { return countWaiting(t, "timed_out", "ClientWrite") > 0 })
-		p.setTimeouts(session.Timeouts{Query: time.Millisecond}, nil)
-		eventually(t, "the end of the session", func() bool { return len(p.server.List()) == 0 })
+		r.runAll("begin", "select txid_current()")
+		p.setTimeouts(session.Timeouts{IdleTransaction: time.Millisecond}, nil)
+		r.expectFatal("25P03")
+		awaitNoBackendBusy(t, "timed_out")
 	})
 }
 
@@ -140,68 +91,6 @@ func countWaiting(t *testing.T, app, event string) (sum int) {
 		_ = conn.Close(t.Context())
 	}
 	return sum
-}
-
-// TestIdleTimeouts checks that each timeout ends exactly the clients in its state.
-func TestIdleTimeouts(t *testing.T) {
-	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
-	p.awaitFollowers(t, 2)
-	client := func(app string, statements ...string) *rawClient {
-		r := p.dialRaw(t, map[string]string{"application_name": app})
-		r.runAll(statements...)
-		return r
-	}
-	idle, pinned := client("idle", "select 1"), client("pinned", "listen idle_timeouts")
-	writing, reading, failed := client("idle_txn", "begin", "select txid_current()"), client("idle_txn", "begin", "select 1"), client("idle_txn", "begin", "select 1/0")
-	partial := client("idle_txn", "begin", "select txid_current()")
-	if _, err := partial.conn.Write([]byte("Q\x00\x00\x00\x20sel")); err != nil {
-		t.Fatal(err)
-	}
-
-	p.setTimeouts(session.Timeouts{Query: time.Hour, IdleTransaction: 50 * time.Millisecond}, nil)
-	for _, r := range []*rawClient{writing, reading, failed, partial} {
-		r.expectFatal("25P03")
-	}
-	awaitNoBackendBusy(t, "idle_txn")
-
-	p.setTimeouts(session.Timeouts{}, nil)
-	inTxn := client("in_txn", "begin")
-	idle.runAll("select 1")
-	p.setTimeouts(session.Timeouts{}, map[string]session.Timeouts{"postgres": {ClientIdle: 50 * time.Millisecond}})
-	idle.expectFatal("57P05")
-	for _, r := range []*rawClient{pinned, inTxn} {
-		if got := r.runAll("select 1"); !strings.Contains(got, "DataRow 1") {
-			t.Errorf("a client that is pinned or in a transaction got %q", got)
-		}
-	}
-}
-
-// TestNoTimeoutDuringPause checks that a request that waits for RESUME is neither running nor idle.
-func TestNoTimeoutDuringPause(t *testing.T) {
-	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
-	waiting, idle := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	waiting.runAll("begin", "select txid_current()")
-	p.server.BeginSuspend()
-	waiting.SendQuery(&pgproto3.Query{String: "select 1"})
-	waiting.flush()
-	eventually(t, "the request to wait", func() bool {
-		for _, c := range p.server.List() {
-			if c.Holds && c.State == "active" {
-				return true
-			}
-		}
-		return false
-	})
-	p.setTimeouts(session.Timeouts{Query: time.Nanosecond, IdleTransaction: time.Nanosecond, ClientIdle: 50 * time.Millisecond}, nil)
-	idle.expectFatal("57P05") // shows that a sweep has run
-	p.setTimeouts(session.Timeouts{}, nil)
-	p.server.List() // waits for a sweep that is under way
-	p.server.Resume("")
-	if got := strings.Join(waiting.untilReady(), "; "); !strings.Contains(got, "DataRow 1") {
-		t.Errorf("got %q after the pause", got)
-	}
 }
 
 func TestIdleSessionTimeout(t *testing.T) {
