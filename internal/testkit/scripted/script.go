@@ -188,8 +188,8 @@ var healthChecks = []*statement{
 			return row{lsnAfter(b.node.position()), lsnAfter(b.node.position()), snapshotAfter(b.node.position())}
 		}),
 	},
-	{ // the monitor connections of all proxies
-		pattern: "SELECT pid = pg_catalog.pg_backend_pid(), %", columns: columns("?column? bool, concat text~"),
+	{ // the monitor connections of all proxies; PostgreSQL may still list one that has just closed
+		pattern: "SELECT pid = pg_catalog.pg_backend_pid(), %", columns: columns("?column? bool, concat text~"), partial: true,
 		run: func(b *backend, _ []string) (rows []row, _ error) {
 			for _, other := range b.node.backends {
 				if strings.HasPrefix(other.defaults["application_name"], "lsnproxy-watch") {

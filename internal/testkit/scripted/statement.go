@@ -44,15 +44,27 @@ var patterns = sync.OnceValue(func() (compiled []*regexp.Regexp) {
 	return compiled
 })
 
+// cached remembers the results of f. Regular expressions are slow with the race detector.
+func cached[T any](f func(string) T) func(string) T {
+	var results sync.Map
+	return func(text string) T {
+		result, ok := results.Load(text)
+		if !ok {
+			result, _ = results.LoadOrStore(text, f(text))
+		}
+		return result.(T)
+	}
+}
+
 // match finds the first statement of the script that matches sql.
-func match(sql string) command {
+var match = cached(func(sql string) command {
 	for i, pattern := range patterns() {
 		if m := pattern.FindStringSubmatch(sql); m != nil {
 			return command{statement: script[i], sql: sql, args: m[1:]}
 		}
 	}
 	return command{}
-}
+})
 
 var (
 	statementText = regexp.MustCompile(`(?:--.*|'[^']*'|[^;])+`)
@@ -60,14 +72,14 @@ var (
 )
 
 // splitStatements returns the statements of a Query message, without their hints for the proxy.
-func splitStatements(text string) (statements []string) {
+var splitStatements = cached(func(text string) (statements []string) {
 	for _, sql := range statementText.FindAllString(text, -1) {
 		if sql = leadingHint.ReplaceAllString(sql, ""); sql != "" {
 			statements = append(statements, sql)
 		}
 	}
 	return statements
-}
+})
 
 var typeOIDs = map[string]uint32{
 	"bool": pgtype.BoolOID, "bytea": pgtype.ByteaOID, "int4": pgtype.Int4OID, "int8": pgtype.Int8OID, "name": pgtype.NameOID,
