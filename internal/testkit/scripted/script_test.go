@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -154,4 +155,25 @@ func observeEvents(t *testing.T, tryDial func() (net.Conn, error), stop func()) 
 		t.Errorf("a connection to a stopped server: %v", err)
 	}
 	return events
+}
+
+// errorCounter counts errors instead of failing the test.
+type errorCounter struct {
+	testing.TB
+	errors atomic.Int32
+}
+
+func (c *errorCounter) Errorf(string, ...any) { c.errors.Add(1) }
+
+func TestUnknownStatementFailsTheTest(t *testing.T) {
+	onVirtualClock(t, func(t *testing.T) {
+		counter := &errorCounter{TB: t}
+		cluster := scripted.Start(counter, 0)
+		c := connect(t, cluster, cluster.Leader().Addr())
+		c.run("select 1")
+		c.query("select now()").expect("ERROR XX000 not in the script")
+		if n := counter.errors.Load(); n != 1 {
+			t.Errorf("%d errors, want 1", n)
+		}
+	})
 }
