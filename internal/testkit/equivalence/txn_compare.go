@@ -22,7 +22,7 @@ type Coverage struct {
 	FollowerReads int // those of them that ran on a follower
 	Moves         int // transactions that read on a follower, and later on the leader
 	Migrations    int // migrations that did not have to wait for a lock
-	Refusals      int // requests that the proxy refused or warned of because of a documented limit
+	Refusals      int // steps that were left out because of a documented limit
 }
 
 // Add adds the counts of another scene.
@@ -36,8 +36,8 @@ func (c *Coverage) Add(o Coverage) {
 
 // Compare plays a scene on the leader and then through the proxy, and returns the first difference.
 //
-// If the proxy refuses a request or warns of it as the manual says, the two runs differ from then on. So
-// the scene is played again without that request, and no response remains unchecked.
+// If the difference is a limit that the manual describes, the two runs have different states from then on. So
+// the scene is played again without the step that meets the limit, and no response remains unchecked.
 func (c *Cluster) Compare(ctx context.Context, scene Scene) (Outcome, error) {
 	for refusals := 0; ; refusals++ {
 		var want Responses
@@ -56,10 +56,11 @@ func (c *Cluster) Compare(ctx context.Context, scene Scene) (Outcome, error) {
 		if o.Difference = scene.Compare(want, got); o.Difference == nil {
 			return o, nil
 		}
-		if refused, err := c.isDocumentedRefusal(ctx, scene, o.Difference); !refused && !scene.isDocumentedWarning(want, o.Difference) {
+		step, err := c.findDocumentedLimit(ctx, scene, want, o.Difference)
+		if step < 0 {
 			return o, err
 		}
-		scene = slices.Delete(slices.Clone(scene), o.Difference.Step, o.Difference.Step+1)
+		scene = slices.Delete(slices.Clone(scene), step, step+1)
 	}
 }
 

@@ -8,6 +8,37 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
+// findDocumentedLimit returns the step that has caused a difference, if docs/routing.md describes that. Otherwise it returns -1.
+// want has the responses of the leader.
+func (c *Cluster) findDocumentedLimit(ctx context.Context, scene Scene, want Responses, d *Difference) (step int, err error) {
+	// shown returns the first step of the open transaction whose response has a text.
+	shown := func(text string) (first int) {
+		first = -1
+		for i := d.Step - 1; i >= 0 && (scene[i].Session != scene[d.Step].Session || !slices.Contains(want[i], idleLine)); i-- {
+			if scene[i].Session == scene[d.Step].Session && strings.Contains(strings.Join(want[i], "\n"), text) {
+				first = i
+			}
+		}
+		return first
+	}
+	switch {
+	// The transaction has moved after it has shown now(). A value that changes without this warning remains a difference.
+	case strings.HasPrefix(d.Got, "N ") && strings.Contains(d.Got, "the start time of the transaction has changed") && shown("now=") >= 0:
+		return d.Step, nil
+	// The proxy cannot know which tables tx.on_follower reads, so a later rewrite of any table fails the transaction.
+	case errorCode(d.Got) == "40001" && shown("follower=") >= 0:
+		for step = d.Step - 1; step > shown("follower="); step-- {
+			if scene[step].contains("truncate", "alter n type") {
+				return step, nil
+			}
+		}
+	}
+	if refused, err := c.isDocumentedRefusal(ctx, scene, d); !refused {
+		return -1, err
+	}
+	return d.Step, nil
+}
+
 // isDocumentedRefusal reports whether a difference is the error for a statement that needs the leader, in
 // a transaction that cannot leave its follower ("Read-only transactions on a follower" in
 // docs/routing.md). It accepts only an error, and only for the statements in txnLeaderReads.
@@ -45,22 +76,4 @@ func (c *Cluster) mayStayOnFollower(ctx context.Context, scene Scene, session in
 	}
 	lines, err = ask("set transaction not deferrable") // fails once there is a snapshot, and in a savepoint
 	return slices.ContainsFunc(lines, func(line string) bool { return errorCode(line) == "25001" }), err
-}
-
-// isDocumentedWarning reports whether a difference is the warning that a transaction has moved after it has used now(). The
-// transaction must have shown that time before. A value that changes without the warning remains a difference.
-func (s Scene) isDocumentedWarning(want Responses, d *Difference) bool {
-	if !strings.HasPrefix(d.Got, "N ") || !strings.Contains(d.Got, "the start time of the transaction has changed") {
-		return false
-	}
-	for i := d.Step - 1; i >= 0; i-- {
-		switch lines := want[i]; {
-		case s[i].Session != s[d.Step].Session:
-		case slices.Contains(lines, idleLine):
-			return false
-		case slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(line, "now=") }):
-			return true
-		}
-	}
-	return false
 }
