@@ -126,6 +126,15 @@ func (c *tableCluster) run(o history.TableOptions) *history.TableResult {
 	return r
 }
 
+// enoughLagging returns a TableOptions.Enough that waits for the number of reads that check demands.
+func enoughLagging(levels []tableLevel, minLagging int) func(*history.TableResult) bool {
+	return func(r *history.TableResult) bool {
+		return !slices.ContainsFunc(levels, func(l tableLevel) bool {
+			return l.perTable && r.Groups[l.name].OnLaggingFollower[l.promises[0]] < minLagging
+		})
+	}
+}
+
 // check fails the test if a level broke a promise, or if fewer than minLagging of its
 // reads provably ran on a follower that lacked the level's position.
 func (c *tableCluster) check(r *history.TableResult, levels []tableLevel, minLagging int) {
@@ -236,7 +245,7 @@ func TestTableHistory(t *testing.T) {
 	t.Parallel()
 	c := startTableCluster(t, 2, 3, nil)
 	o := c.options(tableLevels, 3)
-	o.Seed, o.Duration = 1, 12*time.Second
+	o.Seed, o.Duration, o.Enough = 1, 12*time.Second, enoughLagging(tableLevels, 5)
 	o.InjectFaults = func(ctx context.Context, sleep func(time.Duration)) error {
 		for _, terminate := range []bool{false, true} {
 			sleep(2500 * time.Millisecond)
@@ -267,7 +276,7 @@ func TestTableHistoryOneProxy(t *testing.T) {
 	c := startTableCluster(t, 1, 1, nil)
 	eventually(t, "the proxy knows that it is alone", func() bool { return c.proxies[0].board.View().AloneUntil != 0 })
 	o := c.options(tableLevels[:1], 6)
-	o.Seed, o.Duration = 2, 4*time.Second
+	o.Seed, o.Duration, o.Enough = 2, 4*time.Second, enoughLagging(tableLevels[:1], 50)
 	o.InjectFaults = func(ctx context.Context, sleep func(time.Duration)) error {
 		sleep(2 * time.Second)
 		return c.interruptStream(ctx, 500*time.Millisecond, false)

@@ -38,6 +38,11 @@ type TableOptions struct {
 	QuietInterval time.Duration // minimum time between writes to the rarely written tables
 	DDLInterval   time.Duration // time between DDL or maintenance commands; 0 disables them
 
+	// Enough, if set, reports whether a result has the cases that the test is about. Many depend on real
+	// time, such as a read within ApplyDelay of a write, and are rare on a busy machine. Until it returns
+	// true, the clients go on for another Duration without faults, at most maxExtensions times.
+	Enough func(*TableResult) bool
+
 	// Token names the setting with which a session moves to another proxy. If it is
 	// empty, sessions do not move.
 	Token string
@@ -55,6 +60,8 @@ type TableOptions struct {
 	// way as Duration is extended.
 	InjectFaults func(ctx context.Context, sleep func(time.Duration)) error
 }
+
+const maxExtensions = 4
 
 // minReadRate is the number of reads per second below which a run slows down, so that
 // it tests as much on a busy machine. It slows down by maxSlowdown at most.
@@ -106,7 +113,7 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 	r.began = time.Now()
 	r.nextDDL.Store(int64(o.DDLInterval))
 
-	var clients, faults sync.WaitGroup
+	var faults sync.WaitGroup
 	var faultErr error
 	faultCtx, stopFaults := context.WithCancel(ctx)
 	if o.InjectFaults != nil {
@@ -115,15 +122,34 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 	workers := make([]*tableWorker, len(o.Clients))
 	for i := range workers {
 		workers[i] = &tableWorker{run: r, TableClient: o.Clients[i], id: i, rng: rand.New(rand.NewPCG(o.Seed, uint64(i)))}
-		clients.Go(func() { workers[i].loop(ctx) })
 	}
-	clients.Wait()
+	runWorkers(ctx, workers)
 	stopFaults()
 	faults.Wait()
 	if faultErr != nil {
 		return nil, fmt.Errorf("history: inject faults: %w", faultErr)
 	}
+	for extensions := 0; ; extensions++ {
+		result, err := r.checkWorkers(ctx, workers)
+		if err != nil || o.Enough == nil || extensions == maxExtensions || o.Enough(result) {
+			return result, err
+		}
+		r.Duration += o.Duration
+		runWorkers(ctx, workers)
+	}
+}
 
+// runWorkers runs the clients until the run's Duration is reached.
+func runWorkers(ctx context.Context, workers []*tableWorker) {
+	var clients sync.WaitGroup
+	for _, w := range workers {
+		clients.Go(func() { w.loop(ctx) })
+	}
+	clients.Wait()
+}
+
+// checkWorkers checks all that the clients have recorded so far.
+func (r *tableRun) checkWorkers(ctx context.Context, workers []*tableWorker) (*TableResult, error) {
 	var h tableHistory
 	for _, w := range workers {
 		h.writes, h.reads = append(h.writes, w.writes), append(h.reads, w.reads...)
@@ -131,8 +157,8 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 	if err := r.markDurable(ctx, h.writes); err != nil {
 		return nil, fmt.Errorf("history: read the journal: %w", err)
 	}
-	result := h.check(o.ApplyDelay, o.Bound)
-	result.Seed, result.Errors, result.ErrorExamples = o.Seed, r.errors, r.sample
+	result := h.check(r.ApplyDelay, r.Bound)
+	result.Seed, result.Errors, result.ErrorExamples = r.Seed, r.errors, r.sample
 	return result, nil
 }
 
