@@ -82,9 +82,10 @@ func TestForcedUserChanges(t *testing.T) {
 		o := p.options
 		o.PolicyOf = forcedUserPolicy(now.role, now.password)
 		p.server.Configure(o)
-		eventually(t, "an empty pool", func() bool { // the session needs a new server connection
+		// The session needs a new server connection. One that is still in use would return to the pool broken.
+		eventually(t, "an empty pool", func() bool {
 			p.resetLink(0)
-			return !slices.ContainsFunc(p.pool.Stat(), func(g pool.Stat) bool { return g.Idle > 0 })
+			return !slices.ContainsFunc(p.pool.Stat(), func(g pool.Stat) bool { return g.Open > 0 })
 		})
 		if got := queryString(t, conn, "SELECT current_user"); got != "app" {
 			t.Errorf("the open session is %s", got)

@@ -238,6 +238,8 @@ func TestIdentityOfEveryKindOfConnection(t *testing.T) {
 		if open() == nil {
 			t.Errorf("replication=%s: connected to another cluster", kind)
 		}
+		// The watcher investigates in the background. If the address moved back meanwhile, it would lead to two servers.
+		m.awaitState(0, topology.Foreign, "has moved to another server")
 		m.leaderLink.Lead(m.leader.Addr())
 		m.awaitState(0, topology.Usable, "")
 	}

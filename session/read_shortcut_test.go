@@ -211,6 +211,8 @@ func TestShortcutInterrupted(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := startProxy(t, sharedCluster(t), nil)
 			conn, result := sleepOnShortcut(t, p, app, 100)
+			// A backend ignores a cancel request that arrives before it has read the statement.
+			eventually(t, "the server runs the read", func() bool { return countActiveStatements(t, app) > 0 })
 			interrupt(t, p, conn, result)
 			eventually(t, "the abandoned statement ends", func() bool { return countActiveStatements(t, app) == 0 })
 		})
