@@ -42,6 +42,7 @@ func smallOptions() Options {
 // TestCompare runs a small but complete comparison. It includes PgBouncer if that is installed;
 // otherwise it checks that the error says how to install PgBouncer.
 func TestCompare(t *testing.T) {
+	pgtest.Long(t)
 	o := smallOptions()
 	want := map[string]int{DirectLeader: 2, DirectFollower: 2}
 	peer := o

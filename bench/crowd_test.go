@@ -5,11 +5,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestCrowd runs 600 clients in two processes over 8 server connections, and checks that every
 // client is served without errors.
 func TestCrowd(t *testing.T) {
+	pgtest.Long(t)
 	program, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 )
 
 func TestWebApp(t *testing.T) {
+	pgtest.Long(t)
 	c, err := startWebCluster(t.Context(), Options{Followers: 1})
 	pgtest.Must(t, err)
 	t.Cleanup(func() { c.Stop() })

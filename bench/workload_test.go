@@ -16,6 +16,7 @@ import (
 // TestWorkloads runs every workload once in each supported mode, in parallel. Only stale-reads runs
 // alone: it expects its account's balance to grow, and other workloads subtract from any account.
 func TestWorkloads(t *testing.T) {
+	pgtest.Long(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	load := setUpPgbench(t, c)
 	load.accounts = 100_000

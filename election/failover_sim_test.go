@@ -10,6 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -472,7 +473,7 @@ func runFailovers(t testing.TB, first uint64, worlds, steps int, bug func(*failo
 }
 
 func TestSimulationOfFailovers(t *testing.T) {
-	worlds := 60
+	worlds := pgtest.Size(12, 60)
 	if election.RaceEnabled {
 		worlds = 3
 	}

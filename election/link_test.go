@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // Two ends of a link exchange probes in virtual time, with the default intervals. Each case gives
@@ -221,6 +223,7 @@ func TestJoinList(t *testing.T) {
 // With one protocol blocked from the start, the proxies bootstrap, replicate a large record and get
 // write leases. Each names the fault until it ends.
 func TestOneProtocolBlocked(t *testing.T) {
+	pgtest.Long(t)
 	for p := range protocolCount {
 		t.Run(p.String(), func(t *testing.T) {
 			g := newGroup(t, three...)

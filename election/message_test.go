@@ -12,6 +12,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // A message survives encoding and decoding, and a truncated header is rejected.
@@ -176,6 +178,7 @@ func TestRecord(t *testing.T) {
 
 // Two groups that share a member never both bootstrap, whichever proposes first.
 func TestBootstrapOnce(t *testing.T) {
+	pgtest.Long(t)
 	times := 0
 	for range 60 {
 		w := &world{Rand: rand.New(rand.NewPCG(1, rand.Uint64())), disks: map[uint64]*storedState{}}

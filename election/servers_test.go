@@ -11,12 +11,15 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // In the simulation, each coordinator now and then stores its term as the synchronous set, unless
 // it stands for one of an older release. A set must never outlive the term of such a coordinator,
 // and all voters must agree on it.
 func TestSimulationOfSyncSet(t *testing.T) {
+	pgtest.Long(t)
 	for _, withOldRelease := range []bool{false, true} {
 		inherited, dropped := 0, 0
 		for seed := range uint64(6) {

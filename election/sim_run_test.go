@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // injectFault injects a random fault, schedules its repair, and schedules itself again.
@@ -120,7 +122,7 @@ func simulate(t testing.TB, first uint64, worlds, steps int, f injectedBugs) (br
 }
 
 func TestSimulation(t *testing.T) {
-	worlds := 100
+	worlds := pgtest.Size(20, 100)
 	if raceEnabled {
 		worlds = 3
 	}

@@ -128,6 +128,7 @@ func TestNameLostInRestart(t *testing.T) {
 // becomes unreachable, the decree switches to the other one and no failover is recorded. A
 // different server that leads the same timeline is a conflict.
 func TestLeaderOfTwoNames(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w, alias, two := startLeaderWithAlias(t)
 	decree := func() election.Decree { return w.decider.Node.State().Decree }

@@ -10,11 +10,14 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // Only a follower with the priority never has the last commits. The other follower streams them from
 // it, and is promoted when the required fence hook has succeeded. A first attempt of the hook fails.
 func TestCatchUpAndFenceHook(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	events, works := filepath.Join(dir, "events"), filepath.Join(dir, "works")
@@ -59,6 +62,7 @@ func TestCatchUpAndFenceHook(t *testing.T) {
 // The preferred follower cannot create the file that requests a promotion, so the other one is
 // promoted.
 func TestRefusedPromotion(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	var preferred atomic.Value
 	o := fastOptions()

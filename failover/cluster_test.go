@@ -14,6 +14,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -74,6 +75,7 @@ func TestKill(t *testing.T) {
 
 // The leader is not replaced while a majority of the proxies can reach it.
 func TestOthersReachIt(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
 	seen := Sight{Leader: w.nodes[0].Addr(), Timeline: 1}
@@ -119,6 +121,7 @@ func TestLatePromotion(t *testing.T) {
 
 // The leader freezes, and resumes after another node was promoted.
 func TestFreeze(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
 	w.insertRows(0, 100)
@@ -212,6 +215,7 @@ func (w *testCluster) awaitSyncStandbys(leader, n int) {
 // Failovers run with too few privileges, with the privilege to promote only, and with all
 // documented privileges.
 func TestMissingPrivileges(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	o := fastOptions()
 	o.User = "failover"
@@ -271,6 +275,7 @@ func (w *testCluster) clearRefusals() {
 // The Runner dies just before or after each decree of a failover, and a new Runner completes the
 // failover.
 func TestTakeOver(t *testing.T) {
+	pgtest.Long(t)
 	for _, when := range []string{"before", "after"} {
 		for at := range 4 {
 			t.Run(fmt.Sprintf("%s decree %d", when, at), func(t *testing.T) {
@@ -331,6 +336,7 @@ func (w *testCluster) killRunnerAt(when string, at int) {
 // A former leader with unreplicated writes rejoins as a follower, by pg_rewind or else by a base
 // backup. The unreplicated writes are gone afterwards.
 func TestRejoin(t *testing.T) {
+	pgtest.Long(t)
 	for _, rewindable := range []bool{true, false} {
 		t.Run(fmt.Sprintf("rewindable %v", rewindable), func(t *testing.T) {
 			w := startCluster(t, fastOptions(), twoFollowers)
@@ -378,6 +384,7 @@ func TestRejoin(t *testing.T) {
 // A follower drops its inactive slots for nodes that stream from the leader, and keeps unrelated
 // slots.
 func TestUnusedSlots(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
 	w.exec(2, "SELECT pg_drop_replication_slot('node1'), pg_drop_replication_slot('node2')",
@@ -467,6 +474,7 @@ func TestRepointedAtOnce(t *testing.T) {
 // A step that waits for the frozen leader does not count as a stall, so the loss of the leader is
 // still detected.
 func TestLostWhileWaitedFor(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
@@ -484,6 +492,7 @@ func TestLostWhileWaitedFor(t *testing.T) {
 
 // Hooks are notified of events, and run in place of SQL that a server refuses. One that hangs does not delay the others.
 func TestHooks(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	heard := filepath.Join(t.TempDir(), "heard")
 	hook := []string{"sh", "-c", "cat >> " + heard}
@@ -540,6 +549,7 @@ func TestDiverged(t *testing.T) {
 // An unresponsive leader is not replaced during a maintenance window, even by a new coordinator. It
 // is replaced after the window ends.
 func TestMaintenance(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.decider.Maintain(soon(t), election.Maintenance{Until: time.Now().Add(time.Hour)}))

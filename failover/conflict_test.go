@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -25,6 +26,7 @@ func (w *testCluster) openTransaction(i int, query string) *pgx.Conn {
 // Transactions that block the followers' replay hold up neither a failover nor the new leader's
 // synchronous commits. They are left alone while the leader is healthy.
 func TestFailoverWithRecoveryConflicts(t *testing.T) {
+	pgtest.Long(t)
 	for name, conflict := range map[string][]string{
 		"snapshot": {"DELETE FROM kept WHERE k > 50", "VACUUM (TRUNCATE off) kept"},
 		"lock":     {"ALTER TABLE kept ADD other int", "DELETE FROM kept WHERE k > 50"},

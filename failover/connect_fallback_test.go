@@ -9,6 +9,7 @@ import (
 
 // Followers that have reached max_connections are still checked, and one of them is promoted.
 func TestFullFollowers(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	admin := startCluster(t, fastOptions(), pgcluster.Options{Followers: 2, Settings: map[string]string{
 		"max_connections": "100", "superuser_reserved_connections": "88",

@@ -29,6 +29,7 @@ func TestSmartShutdown(t *testing.T) {
 
 // PostgreSQL accepts any text as primary_conninfo.
 func TestInvalidPrimaryConninfoHidesNoServer(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := &testCluster{t: t, cluster: pgtest.Start(t, twoFollowers), options: fastOptions()}
 	w.nodes = w.cluster.Nodes()

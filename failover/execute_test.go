@@ -49,6 +49,7 @@ func TestDocumentedPrivileges(t *testing.T) {
 }
 
 func TestSwitchoverIsRefusedWhileAConfigurationHasAnError(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
 	w.awaitLeader(0, 1)
@@ -193,6 +194,7 @@ func TestChangeOfUpstreamEndsAHungSlotSyncWorker(t *testing.T) {
 }
 
 func TestSwitchoverToAStuckFollowerHoldsNoWrite(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	o := fastOptions()
 	o.Drain = 2 * time.Second

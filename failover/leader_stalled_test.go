@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -270,6 +271,7 @@ func TestRejoinAdvice(t *testing.T) {
 // A backend is suspended while it holds the lock for writing WAL. The server still answers queries
 // and sends messages to its followers.
 func TestStuckWALFlush(t *testing.T) {
+	pgtest.Long(t)
 	w := startSyncCluster(t, 2, "ANY 1 (node2, node3)")
 	must(t, w.nodes[0].Set(soon(t), "fsync", "on")) // commit_delay applies only then
 	w.insertRows(0, 50)

@@ -30,6 +30,7 @@ func TestSetNodes(t *testing.T) {
 }
 
 func TestFailoverGoesOnWithoutAFollowerWhosePostmasterHangs(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w := &testCluster{t: t, cluster: pgtest.Start(t, twoFollowers), options: fastOptions()}
 	w.nodes = w.cluster.Nodes()

@@ -186,6 +186,7 @@ func TestObservePatroni(t *testing.T) {
 }
 
 func TestLeaderThatPatroniDeniesReturns(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	w, answers := startUnderPatroni(t, time.Second)
 	answers[0].Store(http.StatusServiceUnavailable)

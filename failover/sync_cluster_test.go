@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // startSyncCluster starts a cluster with durability sync and sets the leader's
@@ -86,6 +87,7 @@ func portOf(n *pgcluster.Node) string {
 // During a blocked failover, the former leader is rebuilt as a follower with another standby's
 // name. It must not count as the standby that has the last commit.
 func TestSyncRebuilt(t *testing.T) {
+	pgtest.Long(t)
 	w := startSyncCluster(t, 2, "ANY 1 (node2, node3)")
 	w.killWithOnlyCopy(2, 1)
 	w.awaitBlocked("may be only with node3")
@@ -103,6 +105,7 @@ func TestSyncRebuilt(t *testing.T) {
 
 // A second server with the name of a synchronous standby does not count as that standby.
 func TestSyncDuplicateName(t *testing.T) {
+	pgtest.Long(t)
 	w := startSyncCluster(t, 3, "ANY 1 (node2, node3)")
 	must(t, w.nodes[3].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port="+portOf(w.nodes[0])+" user=postgres application_name=node3"))
 	w.awaitValue(0, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'node3' AND state = 'streaming'", "2")
@@ -119,6 +122,7 @@ func TestSyncDuplicateName(t *testing.T) {
 // A standby that has every commit is promoted, even if another follower is configured first or a
 // listed standby is down.
 func TestSyncComplete(t *testing.T) {
+	pgtest.Long(t)
 	t.Run("the second of the nodes", func(t *testing.T) {
 		w := startSyncCluster(t, 2, "FIRST 1 (node3, node2)")
 		// Each WAL sender reloads the setting by itself, so node2 can be synchronous for a moment.

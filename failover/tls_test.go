@@ -6,10 +6,12 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // A failover works when the servers require TLS, and the repointed follower keeps using TLS.
 func TestTLS(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	o := fastOptions()
 	o.Password, o.TLS = pgcluster.Password, &servers.TLS{}

@@ -22,6 +22,7 @@ var fastOptions = Options{Interval: 20 * time.Millisecond}
 // TestPromotion promotes a follower while the former leader keeps running and writing, and later
 // restarts.
 func TestPromotion(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
 	nodes := c.Nodes()

@@ -64,6 +64,7 @@ func (l *corrupter) checkRecovery(t *testing.T, texts [][]byte, places int32) {
 
 // TestHostileRows injects rows with wrong column counts, wrong types and nulls, and repeated rows.
 func TestHostileRows(t *testing.T) {
+	pgtest.Long(t)
 	var texts [][]byte
 	for _, n := range []int{0, 1, 3, 4, 7, 8, 500} {
 		for _, value := range [][]byte{nil, {}, []byte("0"), []byte("99999999999999999999999"), make([]byte, 8), bytes.Repeat([]byte{0xff}, 8), []byte("NaN")} {
@@ -86,6 +87,7 @@ func TestHostileRows(t *testing.T) {
 
 // TestHostileMessages injects malformed, unexpected and truncated protocol messages.
 func TestHostileMessages(t *testing.T) {
+	pgtest.Long(t)
 	texts := [][]byte{nil, []byte("HTTP/1.1 400 Bad Request\r\n\r\n"), make([]byte, 64), bytes.Repeat([]byte{0xff}, 64)}
 	for _, typ := range "ZDTECS1232nRKAV" {
 		for _, size := range []uint32{3, 4, 100, 1<<31 - 1} {

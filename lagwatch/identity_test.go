@@ -54,6 +54,7 @@ func TestRestartIsNoMove(t *testing.T) {
 // TestBalancerInFrontOfTwoLeaders checks that an address that leads to two leaders from the start
 // is Ambiguous, so that neither determines the system identifier.
 func TestBalancerInFrontOfTwoLeaders(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	a, b := pgtest.Start(t, pgcluster.Options{}).Leader(), pgtest.Start(t, pgcluster.Options{}).Leader()
 	address, err := pgcluster.NewLink(a.Addr())

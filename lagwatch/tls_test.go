@@ -12,6 +12,7 @@ import (
 // TestServerTLS checks that servers that require TLS are Usable, unless TLS is disabled or their CA
 // is not trusted.
 func TestServerTLS(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{
 		Followers: 1, Settings: quietSettings, TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"},

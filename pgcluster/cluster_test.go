@@ -61,7 +61,7 @@ func TestFollowersStream(t *testing.T) {
 }
 
 func TestClustersSideBySide(t *testing.T) {
-	skipIfShort(t)
+	pgtest.Long(t)
 	clusters := make([]*pgcluster.Cluster, 3)
 	errs := make([]error, len(clusters))
 	var starting sync.WaitGroup
@@ -109,7 +109,6 @@ func TestReplayPaused(t *testing.T) {
 }
 
 func TestApplyDelay(t *testing.T) {
-	skipIfShort(t)
 	const delay = 700 * time.Millisecond
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, ApplyDelay: delay})
 	leader, follower := c.Leader(), c.Followers()[0]
@@ -172,7 +171,6 @@ func TestKilledFollowerStreamsAgain(t *testing.T) {
 }
 
 func TestNodeStopsInEveryMode(t *testing.T) {
-	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	follower := c.Followers()[0]
 	for _, mode := range []pgcluster.Mode{pgcluster.Fast, pgcluster.Immediate, pgcluster.Smart} {
@@ -189,7 +187,7 @@ func TestNodeStopsInEveryMode(t *testing.T) {
 // TestRolesChange kills the leader, promotes a follower and restarts the former leader. Leader must
 // then choose the node with the newer timeline.
 func TestRolesChange(t *testing.T) {
-	skipIfShort(t)
+	pgtest.Long(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	first, second, third := c.Nodes()[0], c.Nodes()[1], c.Nodes()[2]
 	must(t, first.Kill())
@@ -215,7 +213,6 @@ func TestRolesChange(t *testing.T) {
 }
 
 func TestSetTakesEffect(t *testing.T) {
-	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{})
 	must(t, c.Leader().Set(testContext(t), "work_mem", "5MB"))
 	must(t, c.Leader().Set(testContext(t), "log_line_prefix", "it's "))
@@ -286,7 +283,6 @@ func killExternally(t *testing.T, n *pgcluster.Node) {
 }
 
 func TestLogGoesToWriter(t *testing.T) {
-	skipIfShort(t)
 	var mu sync.Mutex
 	var log bytes.Buffer
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Log: writerFunc(func(p []byte) (int, error) {
@@ -305,7 +301,6 @@ type writerFunc func([]byte) (int, error)
 func (w writerFunc) Write(p []byte) (int, error) { return w(p) }
 
 func TestStartIsCancelled(t *testing.T) {
-	skipIfShort(t)
 	tmp := tempDir(t)
 	t.Setenv("TMPDIR", tmp)
 	for _, after := range []time.Duration{0, 200 * time.Millisecond, 600 * time.Millisecond} {

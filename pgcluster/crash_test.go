@@ -58,6 +58,7 @@ func startCaller(t *testing.T, dir, tmp string, wait bool) *osexec.Cmd {
 }
 
 func TestCallerCrashes(t *testing.T) {
+	pgtest.Long(t)
 	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 		t.Run(signal.String(), func(t *testing.T) {
 			tmp := tempDir(t)
@@ -86,7 +87,6 @@ func awaitCleanup(t *testing.T, tmp string) {
 // TestCallerCrashesWhileStarting kills the caller at many points of the start, including during
 // initdb, the copies and the server launches.
 func TestCallerCrashesWhileStarting(t *testing.T) {
-	skipIfShort(t)
 	for after := time.Duration(0); after < 1200*time.Millisecond; after += 100 * time.Millisecond {
 		tmp := tempDir(t)
 		caller := startCaller(t, "temporary", tmp, false)
@@ -106,7 +106,7 @@ func TestCallerCrashesWhileStarting(t *testing.T) {
 // TestCallerCrashesInGivenDir checks that a crash of the caller stops the servers but keeps a
 // directory given in Options.Dir.
 func TestCallerCrashesInGivenDir(t *testing.T) {
-	skipIfShort(t)
+	pgtest.Long(t)
 	dir := tempDir(t)
 	caller := startCaller(t, dir, tempDir(t), true)
 	must(t, caller.Process.Kill())
@@ -121,7 +121,6 @@ func TestCallerCrashesInGivenDir(t *testing.T) {
 // TestInterruptDoesNotReachServers checks that the servers are outside the caller's process group
 // and session, so that terminal signals do not reach them.
 func TestInterruptDoesNotReachServers(t *testing.T) {
-	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{})
 	group, session, err := groupAndSession(os.Getpid())
 	must(t, err)

@@ -14,7 +14,6 @@ import (
 )
 
 func TestGivenDirIsKept(t *testing.T) {
-	skipIfShort(t)
 	dir := filepath.Join(tempDir(t), "new", "folder with 'quotes'")
 	options := pgcluster.Options{Followers: 1, Dir: dir}
 	c := pgtest.Start(t, options)
@@ -71,7 +70,6 @@ func TestGivenDirStreamsAgain(t *testing.T) {
 }
 
 func TestGivenDirWhosePortIsTaken(t *testing.T) {
-	skipIfShort(t)
 	options := pgcluster.Options{Dir: tempDir(t)}
 	c := pgtest.Start(t, options)
 	addr := c.Leader().ServerAddr()
@@ -87,7 +85,7 @@ func TestGivenDirWhosePortIsTaken(t *testing.T) {
 // TestGivenDirAfterFailedStart checks that a failed start removes its files, so that the directory
 // can be used again.
 func TestGivenDirAfterFailedStart(t *testing.T) {
-	skipIfShort(t)
+	pgtest.Long(t)
 	options := pgcluster.Options{Dir: tempDir(t), Settings: map[string]string{"work_mem": "none"}}
 	if _, err := pgcluster.Start(testContext(t), options); err == nil {
 		t.Fatal("started with a bad setting")
@@ -102,7 +100,6 @@ func TestGivenDirAfterFailedStart(t *testing.T) {
 // TestTempDirIsReachable checks that TMPDIR is skipped if the servers run as another user who
 // cannot enter it.
 func TestTempDirIsReachable(t *testing.T) {
-	skipIfShort(t)
 	closed := tempDir(t)
 	must(t, os.Chmod(closed, 0o700))
 	t.Setenv("TMPDIR", closed)
@@ -122,7 +119,6 @@ func TestTempDirIsReachable(t *testing.T) {
 // TestDirRemovedWhileServersRun checks that servers are still found and stopped after their
 // directory was deleted.
 func TestDirRemovedWhileServersRun(t *testing.T) {
-	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Dir: filepath.Join(tempDir(t), "cluster")})
 	must(t, os.RemoveAll(c.Dir()))
 	must(t, c.Followers()[0].Kill())

@@ -33,14 +33,6 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
-// skipIfShort skips the test under -short.
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("left out by -short")
-	}
-}
-
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

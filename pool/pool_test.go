@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
@@ -369,6 +370,7 @@ func TestDestroyMakesRoom(t *testing.T) {
 // TestParametersTakeTurns checks that at the size limit, sessions with different startup parameters
 // are all served, even a minority. No wait may be long, and reconnects must not dominate.
 func TestParametersTakeTurns(t *testing.T) {
+	pgtest.Long(t)
 	for name, sessions := range map[string][]int{"even": {4, 4, 4}, "minority": {11, 1}} { // sessions per fingerprint
 		t.Run(name, func(t *testing.T) {
 			r := startPool(t, 2, Options{Limits: Limits{Size: 2}})

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
@@ -43,7 +44,12 @@ func (y *stressCounters) recordRelease(c *backend.Conn) {
 // connection was lost or acquired twice.
 func TestStress(t *testing.T) {
 	for _, loops := range []int{1, 2, 3} {
-		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) { runStress(t, loops, 4*time.Second) })
+		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) {
+			if loops != 2 {
+				pgtest.Long(t)
+			}
+			runStress(t, loops, 4*time.Second)
+		})
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
@@ -202,9 +203,7 @@ func liveHeap() int64 {
 // Ten thousand clients in child processes connect and stay idle. Each may cost only its Conn, its
 // runner and a slot. Then every client sends a message and must get it back.
 func TestTenThousandIdleConnections(t *testing.T) {
-	if testing.Short() {
-		t.Skip("10,000 connections")
-	}
+	pgtest.Long(t)
 	const children, each = 2, 5000
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]

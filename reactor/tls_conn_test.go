@@ -16,12 +16,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
 // TestOverTLS reruns the connection tests over TLS, which must make no difference to the user of a
 // Conn.
 func TestOverTLS(t *testing.T) {
+	pgtest.Long(t)
 	for name, test := range map[string]func(*testing.T){
 		"attach to a closing engine": TestAttachToAClosingEngine,
 		"back-pressure":              TestBackPressure,
@@ -241,6 +243,7 @@ func TestFullBufferIsOneRecord(t *testing.T) {
 // TestIdleTLSMemory limits the heap used by an idle TLS connection that has received a long record.
 // The clients' TLS state is dropped, so it is not counted.
 func TestIdleTLSMemory(t *testing.T) {
+	pgtest.Long(t)
 	const conns, most = 200, 8 << 10
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	connect := func() {

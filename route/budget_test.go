@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func repeatNumbered(n int, format string) string {
@@ -56,6 +58,7 @@ func TestHasSetting(t *testing.T) {
 // TestLargeTexts checks that the memory which a large text allocates, and with it the time for
 // copying, is bounded, and that the text's session state is still kept.
 func TestLargeTexts(t *testing.T) {
+	pgtest.Long(t)
 	c := scriptCatalog(t)
 	for name, text := range map[string]struct {
 		sql string

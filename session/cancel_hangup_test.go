@@ -27,6 +27,7 @@ var disconnectMethods = map[string]func(*rawClient){
 // TestClientGone checks that a disconnected client's statement is cancelled, whatever it is waiting
 // for, and that its pool slot and locks are freed promptly.
 func TestClientGone(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, 40*time.Second })
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)

@@ -148,6 +148,7 @@ func TestHalfClosedKeepsServerEncoding(t *testing.T) {
 // then, although it has run the first statement. If it had, a client that closes right after its write would
 // get a reset, and lose what is still in its socket.
 func TestNoResponseBeforeRequestHasArrived(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table large (v text)", withOneConnection)
 	observer := connectDirect(t, c.Leader())

@@ -35,6 +35,7 @@ func TestDropDatabase(t *testing.T) {
 // DATABASE from copying a template, whether it is implicit or named. A client that bypasses the
 // proxy is blocked only briefly.
 func TestCreateDatabase(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
@@ -65,6 +66,7 @@ func TestCreateDatabase(t *testing.T) {
 // TestVacatingNeedsPrivilege checks that only a role that may remove a database closes its connections, and that
 // it can swap two databases in one request.
 func TestVacatingNeedsPrivilege(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create role owner login createdb; create role nonowner login createdb; create role dba superuser; create role dba_member login in role dba", nil)
 	admin := connectDirect(t, c.Leader())

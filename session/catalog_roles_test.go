@@ -6,11 +6,14 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestLookupsOutliveRoles checks that the catalog is still loaded, and new tables are read on
 // followers, after roles that have logged in are dropped or lose access.
 func TestLookupsOutliveRoles(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	leader := connectDirect(t, sharedCluster(t).Nodes()[0])

@@ -133,6 +133,7 @@ func TestUnknownFunctionsLeaveNothingToOthers(t *testing.T) {
 // A write can create session state through code that the statement does not name: triggers, rules,
 // defaults, and the triggers of tables reached through a foreign key, a view or partitioning.
 func TestSessionStateCreatedByWrites(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	admin := p.connect(t, "default_query_exec_mode=simple_protocol")
@@ -187,6 +188,7 @@ func TestSessionStateCreatedByWrites(t *testing.T) {
 // In a database with many relations, the proxy looks up only the relations that statements name,
 // and their dependencies.
 func TestCatalogOfLargeDatabase(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)

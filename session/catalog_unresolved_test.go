@@ -6,12 +6,15 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // A function that was defined a moment ago runs at once. A custom setting that it creates stays
 // with the session, although the server reports it only if queried by name. The connection is
 // released once the setting is known.
 func TestSettingsOfNewFunctions(t *testing.T) {
+	pgtest.Long(t)
 	cluster := sharedCluster(t)
 	const define = `create or replace function doubtful() returns text language plpgsql volatile as
 		'begin return set_config(''doubtful.made'', ''mine'', false); end'`
@@ -46,6 +49,7 @@ func TestSettingsOfNewFunctions(t *testing.T) {
 
 // Both the session that runs DDL continuously and a session that only reads are served.
 func TestContinuousDDL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)

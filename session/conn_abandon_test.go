@@ -20,6 +20,7 @@ func (p *proxy) countAbandoned() (n int) {
 // TestAbandonedBackend checks that a write whose client has disconnected keeps its slot in the pool
 // while it waits for a lock, and that the slot is freed in every way in which the wait can end.
 func TestAbandonedBackend(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
 	leader := cluster.Nodes()[0]

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestPrepareAndLoginWhilePoolIsFull checks that clients can log in, and prepare and describe statements, while
@@ -11,6 +13,7 @@ import (
 // those transactions. A new transaction must still wait, and must not get one of the spare
 // connections opened for brief use.
 func TestPrepareAndLoginWhilePoolIsFull(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	createTable(t, "brief")
 	p := startSingleConnProxy(t)

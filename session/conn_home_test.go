@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // backendPID returns the result of pg_backend_pid() on c.
@@ -183,6 +185,7 @@ func TestOtherSessionsWaitForHomeConn(t *testing.T) {
 // that received the process ID, and no other, even if its statement runs on a follower. It tries
 // several ways of passing the ID.
 func TestSignalsByProcessID(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)

@@ -233,6 +233,7 @@ func TestLostWriteFailsAnyNextStatement(t *testing.T) {
 // TestCancelDuringLeaderVisibilityWait cancels a statement that is waiting for the leader to make visible a
 // commit that the session has read on a follower.
 func TestCancelDuringLeaderVisibilityWait(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) {

@@ -202,6 +202,7 @@ func TestDynamicSQLKeepsItsClientsSettings(t *testing.T) {
 }
 
 func TestParseResolvesNamesAtThatMoment(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "CREATE SCHEMA first; CREATE TABLE orders AS SELECT 'public' AS origin", withOneConnection)
 	const read = "SELECT * FROM orders FOR UPDATE"

@@ -212,6 +212,7 @@ func TestReadsDoNotPinForSequences(t *testing.T) {
 
 // While the catalog is reloaded, as after DDL or a leader change, no table is known to lack a sequence.
 func TestCatalogReloadPinsOnlyForRealSequences(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table plain (n int); create table numbered (id serial)", func(s *settings) { s.pool.Size = 12 })
 	p.dialRaw(t, nil).exchange(query("select lastval()"))
@@ -254,6 +255,7 @@ func TestCatalogReloadPinsOnlyForRealSequences(t *testing.T) {
 }
 
 func TestOutdatedCatalogDecidesNoSequencePin(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed (id int); create table plain (id int); create sequence numbers", nil)
 	changed, plain := p.dialRaw(t, nil), p.dialRaw(t, nil)
@@ -275,6 +277,7 @@ func TestOutdatedCatalogDecidesNoSequencePin(t *testing.T) {
 
 // After a session has used a second connection, currval on the first must not return an outdated value.
 func TestCurrvalNeverReturnsAnEarlierValue(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	const insert, view = "insert into numbered default values", "select * from next"
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})

@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// pairsPerSession is the number of write-then-read pairs in each of the 32 sessions.
+// pairsPerSession returns the number of write-then-read pairs in each of the 32 sessions.
 // TestCheckerFindsStaleReads finds violations with a quarter as many.
-const pairsPerSession = 160
+func pairsPerSession() int { return pgtest.Size(40, 160) }
 
 // runHistory runs 32 sessions that write and read through p, and returns the checked history.
 func runHistory(t *testing.T, p *proxy, o history.Options) *history.Result {
@@ -44,11 +44,12 @@ func expectCleanHistory(t *testing.T, r *history.Result) {
 // TestReadYourWritesWithApplyDelay checks read-your-writes and monotonic reads on followers that
 // replay 200 ms late.
 func TestReadYourWritesWithApplyDelay(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 200 * time.Millisecond})
 	p := startProxy(t, c, useLevelSession)
 	p.awaitFollowers(t, 2)
-	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession}))
+	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession()}))
 }
 
 // TestReadYourWritesWithReplayPauses checks read-your-writes and monotonic reads while replay is
@@ -58,7 +59,7 @@ func TestReadYourWritesWithReplayPauses(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	p := startProxy(t, c, func(s *settings) { useLevelSession(s); s.session.Return = time.Millisecond }) // rebalance sessions often
 	p.awaitFollowers(t, 2)
-	r := runHistory(t, p, history.Options{Pairs: pairsPerSession, InjectFaults: func(ctx context.Context) error {
+	r := runHistory(t, p, history.Options{Pairs: pairsPerSession(), InjectFaults: func(ctx context.Context) error {
 		return pauseAtRandom(ctx, c)
 	}})
 	expectCleanHistory(t, r)

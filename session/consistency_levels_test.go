@@ -85,6 +85,9 @@ func TestGuarantees(t *testing.T) {
 	}
 	for _, level := range levels {
 		t.Run(level.name, func(t *testing.T) {
+			if level.name != "auto" && level.name != "session" && level.name != "eventual" {
+				pgtest.Long(t) // TestTableHistory runs every level
+			}
 			o := historyOptionsForLevel(level.name, proxies[:2])
 			o.Pairs = 16
 			o.Ready = func(ctx context.Context) error {

@@ -272,6 +272,7 @@ func TestTableHistory(t *testing.T) {
 // TestTableHistoryOneProxy runs level auto on a single proxy, which relies on its own
 // record of acknowledged commits.
 func TestTableHistoryOneProxy(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := startTableCluster(t, 1, 1, nil)
 	eventually(t, "the proxy knows that it is alone", func() bool { return c.proxies[0].board.View().AloneUntil != 0 })

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // cornerCases are conversations with errors, pipelining and interruptions at awkward points. They are
@@ -184,6 +186,7 @@ var longMessageCases = map[string][]turn{
 // TestSameAsDirectInCorners checks that the proxy responds like a direct connection in the
 // protocol's corner cases.
 func TestSameAsDirectInCorners(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	expectSameAsDirect(t, cornerCases)
 	expectSameAsDirect(t, longMessageCases)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // maxTakeOvers limits the take-overs performed in a scene, because each needs another proxy.
@@ -42,6 +43,7 @@ func (c *proxyChain) Start(e equivalence.Event) {
 
 // TestRandomSessionsAcrossTakeOvers adds pipelining, take-overs, reloads and several login roles.
 func TestRandomSessionsAcrossTakeOvers(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	st := newSceneEnv(t)
 	st.topics = []string{equivalence.Pipelining, equivalence.Events, equivalence.Logins}
@@ -51,10 +53,16 @@ func TestRandomSessionsAcrossTakeOvers(t *testing.T) {
 
 // TestRandomSessionsWithShadowing prepares the same statements repeatedly while their names resolve
 // to different objects.
-func TestRandomSessionsWithShadowing(t *testing.T) { playTopic(t, equivalence.Shadowing) }
+func TestRandomSessionsWithShadowing(t *testing.T) {
+	pgtest.Long(t)
+	playTopic(t, equivalence.Shadowing)
+}
 
 // TestRandomSessionsWithHiddenState changes session state by dynamic SQL.
-func TestRandomSessionsWithHiddenState(t *testing.T) { playTopic(t, equivalence.Hidden) }
+func TestRandomSessionsWithHiddenState(t *testing.T) {
+	pgtest.Long(t)
+	playTopic(t, equivalence.Hidden)
+}
 
 // playTopic plays scenes that consist mostly of one topic.
 func playTopic(t *testing.T, topic string) {

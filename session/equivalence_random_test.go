@@ -125,5 +125,5 @@ func (st sceneEnv) playScenes(t *testing.T, seed uint64, steps, statements int) 
 // TestRandomSessions plays generated scenes with a fixed seed.
 func TestRandomSessions(t *testing.T) {
 	t.Parallel()
-	playScenes(t, 1, 400, 3000)
+	playScenes(t, 1, 400, pgtest.Size(1200, 3000))
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestScenes plays the minimized scenes in testdata/scenes, which random tests have found. The
@@ -19,8 +20,11 @@ func TestScenes(t *testing.T) {
 		t.Fatalf("no scenes: %v", err)
 	}
 	st := newSceneEnv(t)
-	for _, file := range files {
+	for i, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
+			if i%6 != 0 {
+				pgtest.Long(t)
+			}
 			text, err := os.ReadFile(file)
 			if err != nil {
 				t.Fatal(err)

@@ -155,5 +155,6 @@ func newTLSSceneEnv(t *testing.T) sceneEnv {
 // TestRandomSessionsOverTLS plays generated scenes with TLS and passwords on both sides of the
 // proxy.
 func TestRandomSessionsOverTLS(t *testing.T) {
+	pgtest.Long(t)
 	newTLSSceneEnv(t).playScenes(t, 77, 30, 300)
 }

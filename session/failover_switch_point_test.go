@@ -13,6 +13,7 @@ import (
 // TestLostWritesWithoutHistoryFile runs a lossless switchover and then a failover that loses a
 // write. With and without the REPLICATION attribute, only the session that lost a write gets LS001.
 func TestLostWritesWithoutHistoryFile(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	nodes := c.Nodes()

@@ -49,6 +49,7 @@ func loginResult(t *testing.T, addr string, params map[string]string) []string {
 // next login through each proxy has the same result as a direct login. The pools are warm before
 // each change.
 func TestLoginSeesCurrentRolesAndSettings(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader := c.Nodes()[0]
@@ -91,6 +92,7 @@ func TestLoginSeesCurrentRolesAndSettings(t *testing.T) {
 
 // TestLoginWithoutLeader checks that a login succeeds through a follower while the leader is down.
 func TestLoginWithoutLeader(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, nil)
@@ -108,6 +110,7 @@ func TestLoginWithoutLeader(t *testing.T) {
 
 // The follower has the setting as a former leader does.
 func TestLoginWaitsForTheLeaderIfTheServerIsReadOnly(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := c.Nodes()[0], c.Nodes()[1]
@@ -164,6 +167,7 @@ func TestSessionDoesNotKeepAReadOnlyDefaultFromAReload(t *testing.T) {
 // TestServersWithOtherDefaults checks that query results do not depend on the configuration of the
 // node that runs them, for both reported and unreported settings.
 func TestServersWithOtherDefaults(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := c.Nodes()[0], c.Nodes()[1]
@@ -193,6 +197,7 @@ func TestServersWithOtherDefaults(t *testing.T) {
 // TestStartupSettings checks that startup settings are validated and applied as on a direct
 // connection, whatever other sessions have done with the pooled connections.
 func TestStartupSettings(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	leader := sharedCluster(t).Nodes()[0]
 	execOnNode(t, leader, "drop role if exists guest", "create role guest login")
@@ -287,6 +292,7 @@ func TestLoginTriggers(t *testing.T) {
 
 // The query for the changed settings is sent with the request, before the server reports the reload.
 func TestRequestThatChangesASettingKeepsNoReadOnlyDefault(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
 	leader := c.Nodes()[0]

@@ -107,6 +107,7 @@ var allowedAuthDifferences = []struct{ hba, lookup, role, password, reason strin
 // lookup. Each result must equal that of a direct connection from the same host, unless the case is
 // a listed exception. The wrong password is tried after the right one, when the pool is warm.
 func TestAuthMatrix(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
 	server := c.Leader()

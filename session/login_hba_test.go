@@ -83,6 +83,7 @@ func randomHBAEntry(r *rand.Rand, patterns bool) string {
 // TestHBAMatchesPostgreSQL gives random files to a server and to a proxy in front of another
 // server. Every client must get the same result from both, with the same message.
 func TestHBAMatchesPostgreSQL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	control, trusting := pgtest.Start(t, pgcluster.Options{TLS: true}), pgtest.Start(t, pgcluster.Options{TLS: true})
 	for _, c := range []*pgcluster.Cluster{control, trusting} {

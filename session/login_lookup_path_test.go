@@ -4,12 +4,14 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestLookupQueryIgnoresTenantSchemas checks that a role that can create objects in the monitoring
 // role's search path cannot overload the names in auth.lookup, and that a query that needs such a
 // schema still works.
 func TestLookupQueryIgnoresTenantSchemas(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
 	owner := connectDirect(t, c.Leader())

@@ -160,6 +160,7 @@ func TestPassThrough(t *testing.T) {
 // TestConfiguredPasswords checks that clients authenticate against the passwords and hashes in the
 // configuration.
 func TestConfiguredPasswords(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
 	mustExec(t, connectDirect(t, c.Leader()), "CREATE ROLE listed LOGIN PASSWORD 'secret'")
@@ -252,6 +253,7 @@ func TestConnectionLimit(t *testing.T) {
 // TestFollowerWithOtherRules gives a follower a different authentication method from the leader's.
 // If the proxy cannot log in to the follower, the leader serves the reads.
 func TestFollowerWithOtherRules(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := startSCRAMCluster(t, 1)
 	follower := c.Followers()[0]
@@ -288,7 +290,7 @@ func TestFollowerWithOtherRules(t *testing.T) {
 // the lookups until all clients have connected.
 func TestConcurrentLoginsShareLookups(t *testing.T) {
 	t.Parallel()
-	const clients = 1000
+	clients := pgtest.Size(100, 1000)
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"max_connections": "50"}})
 	server := c.Leader()
 	// The verifier has one SCRAM iteration, to keep the clients' hashing cheap.
@@ -310,7 +312,7 @@ func TestConcurrentLoginsShareLookups(t *testing.T) {
 	for range clients {
 		go func() { outcomes <- tryLogin(t, p.addr, "app", "pencil", "sslmode=disable") }()
 	}
-	eventuallyWithin(t, time.Minute, "all clients are there", func() bool { return p.server.Stat().Connected >= clients })
+	eventuallyWithin(t, time.Minute, "all clients are there", func() bool { return p.server.Stat().Connected >= int64(clients) })
 	mustExec(t, owner, "COMMIT")
 	for range clients {
 		if outcome := <-outcomes; outcome != "in" {
@@ -319,7 +321,7 @@ func TestConcurrentLoginsShareLookups(t *testing.T) {
 	}
 	lookups := p.server.Stat().Lookups - before
 	t.Logf("%d lookups for %d logins", lookups, clients)
-	if lookups == 0 || lookups > clients/10 {
+	if lookups == 0 || lookups > uint64(clients)/10 {
 		t.Errorf("%d lookups for %d logins", lookups, clients)
 	}
 }

@@ -19,6 +19,7 @@ import (
 // TestTLSModes checks, for each tls.mode, that clients with every sslmode and channel_binding get
 // the same result from the proxy as from a server with the equivalent configuration.
 func TestTLSModes(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
 	server := c.Leader()

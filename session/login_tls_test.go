@@ -26,6 +26,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/certs"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/session"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -270,6 +271,7 @@ func TestTLSRequired(t *testing.T) {
 
 // TestTLSClientThatDoesNotRead is TestClientThatDoesNotRead over TLS.
 func TestTLSClientThatDoesNotRead(t *testing.T) {
+	pgtest.Long(t)
 	p, _, _ := startEncrypted(t, nil)
 	r := p.dialRawTLS(t)
 	before := memoryInUse()
@@ -293,6 +295,7 @@ func TestTLSClientThatDoesNotRead(t *testing.T) {
 // TestIdleTLSClients bounds the memory of an idle TLS client that has sent and received more than
 // one TLS record. The test drops the client-side TLS state so that it is not counted.
 func TestIdleTLSClients(t *testing.T) {
+	pgtest.Long(t)
 	const clients, most = 500, 20 << 10
 	p, _, _ := startEncrypted(t, nil)
 	p.awaitCatalog(t) // a later catalog load would distort the measurement

@@ -103,6 +103,7 @@ func TestMembershipsAtLogin(t *testing.T) {
 // pool, after the role's password has changed on the server. It stops at once if the monitor role
 // can read password hashes, and after Auth.Recheck otherwise.
 func TestConfiguredPasswordChanged(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
 	for lookup, recheck := range map[string]time.Duration{"auto": time.Hour, "off": time.Nanosecond} {

@@ -131,6 +131,7 @@ func TestFollowerAddressMoves(t *testing.T) {
 }
 
 func TestBalancerInFrontOfFollowers(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	m := startAddressChangeFixture(t)
 	conn := m.connect(t, "")
@@ -146,6 +147,7 @@ func TestBalancerInFrontOfFollowers(t *testing.T) {
 }
 
 func TestLeaderAddressMoves(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	m := startAddressChangeFixture(t, expectNoLeader)
 	other := pgtest.Start(t, pgcluster.Options{}).Leader()
@@ -190,6 +192,7 @@ func TestLeaderAddressMoves(t *testing.T) {
 // If the leader's address moves to a promoted clone before the watcher notices, a new connection
 // detects the change.
 func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	m := startAddressChangeFixture(t)
 	pgtest.Must(t, m.spare.ResumeReplay(t.Context()))
@@ -209,6 +212,7 @@ func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 // The check of a server's identity does not depend on the client's settings, and also covers
 // replication connections.
 func TestIdentityOfEveryKindOfConnection(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	m := startAddressChangeFixture(t, expectNoLeader)
 	m.queryDirect(m.leader, `CREATE SCHEMA fake; CREATE FUNCTION fake.pg_postmaster_start_time() RETURNS timestamptz LANGUAGE sql AS 'SELECT now()';

@@ -26,6 +26,7 @@ func bindingValue(t *testing.T, conn *pgx.Conn, sql string) (value string, err e
 // TestReplacedDatabase replaces a database directly on the leader, while sessions have pooled and held
 // connections to it on a follower.
 func TestReplacedDatabase(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	admin, follower := connectDirect(t, c.Leader()), c.Followers()[0]
@@ -95,6 +96,7 @@ func TestReplacedDatabase(t *testing.T) {
 // TestDatabaseThatReturns checks that the catalog is loaded again, without a new login, after a database's
 // name was missing for a while.
 func TestDatabaseThatReturns(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "CREATE DATABASE shop", nil)
 	admin, conn := connectDirect(t, c.Leader()), p.connect(t, "dbname=shop")
@@ -114,6 +116,7 @@ func TestDatabaseThatReturns(t *testing.T) {
 // TestReadOnlySessionsAfterPromotion promotes the follower of read-only sessions between two health
 // checks. Some sessions hold their connection, and others try to write all the time.
 func TestReadOnlySessionsAfterPromotion(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	mustExec(t, connectDirect(t, c.Leader()), "CREATE TABLE t (who text)")

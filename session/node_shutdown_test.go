@@ -34,6 +34,7 @@ func awaitStop(t *testing.T, ended <-chan error) {
 // TestSmartShutdown checks that the proxy's idle connections do not block a smart shutdown of the
 // leader. Open transactions finish, and new writes wait for a leader.
 func TestSmartShutdown(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) { s.session.LeaderWait = time.Minute })
@@ -85,6 +86,7 @@ func TestSmartShutdown(t *testing.T) {
 
 // TestSmartShutdownOfFollower checks that no read fails during a smart shutdown of a follower.
 func TestSmartShutdownOfFollower(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, useLongWait)

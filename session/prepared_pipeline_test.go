@@ -4,11 +4,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestStatementIsPreparedAtItsPlace runs a statement that its connection lacks behind other messages, after
 // each event that makes the proxy do more than a Parse. A direct connection gives the expected responses.
 func TestStatementIsPreparedAtItsPlace(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create schema tenant; create table tenant.own as select 1 i; create table placed as select 1 i", withOneConnection)
 	const read = "select i, extract(epoch from timestamptz '2024-01-01 00:00'), ('{NULL}'::text[])[1] from placed where length($1) > 0 for share"

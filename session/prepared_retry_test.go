@@ -17,6 +17,7 @@ import (
 // TestParseOfDiscardedAttempt loses the connection after the server's ParseComplete, so that the proxy
 // discards the response and retries. The name must be in use exactly if the client got ParseComplete.
 func TestParseOfDiscardedAttempt(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, test := range map[string]struct {
 		dropsTable, staysDown bool

@@ -175,6 +175,7 @@ func TestStatementFollowsTenantRole(t *testing.T) {
 
 // TestCancelOfSeparateParse cancels a statement whose Parse, ahead of its batch, waits for a lock.
 func TestCancelOfSeparateParse(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create role other superuser; create table locked ()", withOneConnection)
 	migration, observer := dialRaw(t, c.Leader().Addr(), nil), connectDirect(t, c.Leader())

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // preparedStatements returns a query that lists the session's prepared statements, without their
@@ -118,6 +120,7 @@ var nameConversations = map[string][]turn{
 // TestNamesAsDirect checks that nameConversations give the same responses as on a direct
 // connection.
 func TestNamesAsDirect(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	expectSameAsDirect(t, nameConversations)
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // deallocateOnLeader drops the statements of a leader connection, so that the proxy must prepare them again.
@@ -17,6 +19,7 @@ func (r *rawClient) deallocateOnLeader() {
 // TestParameterTypesAreKept changes a column's type after a statement was described. The client still sends
 // its parameter in the binary format of the first type, which the new type would read as another number.
 func TestParameterTypesAreKept(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "select", withOneConnection)
 	direct := dialRaw(t, c.Leader().Addr(), nil)
@@ -74,6 +77,7 @@ func TestResultTypeIsKeptAcrossPaths(t *testing.T) {
 
 // TestResultOfFetchMayChange runs a prepared FETCH, whose result type is that of the current cursor.
 func TestResultOfFetchMayChange(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	_, p := startWithSchema(t, 1, "select", withOneConnection)
 	r := p.dialRaw(t, nil)
@@ -118,6 +122,7 @@ func TestResultTypeIsKeptUnderClientNames(t *testing.T) {
 
 // TestParameterTypesAfterDatabaseSwap replaces a database by one in which an enum has another OID.
 func TestParameterTypesAfterDatabaseSwap(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "select", withOneConnection)
 	admin := p.dialRaw(t, nil)

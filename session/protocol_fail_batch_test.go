@@ -10,10 +10,13 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestInputAfterFailedBeginDoesNotRun makes the proxy fail a request that others follow at once.
 func TestInputAfterFailedBeginDoesNotRun(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table t (v int)", func(s *settings) { s.pool.Size, s.pool.Wait = 1, 200*time.Millisecond })
 	const serializable, insert = "begin isolation level serializable", "insert into t values (1)"

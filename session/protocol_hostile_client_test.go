@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // hostileFixture is a proxy under test that receives corrupt client input, and a bystander session
@@ -81,7 +83,7 @@ func seedStreams() (all [][]byte) {
 // TestHostileClients sends client streams in which bytes are changed, deleted or duplicated.
 func TestHostileClients(t *testing.T) {
 	t.Parallel()
-	checkCorruptStreams(t, rand.New(rand.NewPCG(3, 1)), 300)
+	checkCorruptStreams(t, rand.New(rand.NewPCG(3, 1)), pgtest.Size(50, 300))
 }
 
 func checkCorruptStreams(t *testing.T, rng *rand.Rand, times int) {

@@ -280,12 +280,13 @@ const approxServerMessages = 280
 // TestHostileServer injects invalid server messages at random points of a session.
 func TestHostileServer(t *testing.T) {
 	t.Parallel()
-	checkRandomFaults(t, rand.New(rand.NewPCG(4, 1)), 150)
+	checkRandomFaults(t, rand.New(rand.NewPCG(4, 1)), pgtest.Size(15, 150))
 }
 
 // TestFatalErrorWhileTransactionMoves replaces each server message of transactions that change servers,
 // one at a time, with a FATAL error. The session must keep nothing of the lost connection's input.
 func TestFatalErrorWhileTransactionMoves(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	b := newFaultyServerFixture(t)
 	const needsLeader = "select pg_advisory_xact_lock_shared(815)"
@@ -325,7 +326,10 @@ func checkRandomFaults(t *testing.T, rng *rand.Rand, n int) {
 
 // TestServerThatDoesNotStop floods the proxy with server messages of one kind. The proxy must not
 // accumulate them in memory or stall.
-func TestServerThatDoesNotStop(t *testing.T) { checkFloods(t, rand.New(rand.NewPCG(5, 1))) }
+func TestServerThatDoesNotStop(t *testing.T) {
+	pgtest.Long(t)
+	checkFloods(t, rand.New(rand.NewPCG(5, 1)))
+}
 
 func checkFloods(t *testing.T, rng *rand.Rand) {
 	b := startHostileServer(t)

@@ -37,6 +37,7 @@ func TestLongBatchIsOneTransaction(t *testing.T) {
 // TestLongRequestInFollowerTxn checks that the part of a request that the proxy cannot buffer neither
 // reads stale rows on the transaction's follower nor leaves session state there.
 func TestLongRequestInFollowerTxn(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v; create table unchanged()",
 		func(s *settings) { s.session.LeaderWait = 500 * time.Millisecond })
@@ -183,6 +184,7 @@ func TestLongPipelineWithBeginDoesNotWaitForLeader(t *testing.T) {
 // TestRequestThatEndsFailedFollowerTxn checks that a request which rolls back a failed transaction
 // and goes on reads no stale row, and that a request which fails leaves the savepoints alone.
 func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v; create table unchanged ()",
 		func(s *settings) {
@@ -243,6 +245,7 @@ func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {
 // TestFollowerTxnLeavesSessionUsable runs statements that create no state on the transaction's follower,
 // or that the proxy must refuse before they do.
 func TestFollowerTxnLeavesSessionUsable(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	createTable(t, "usable")
 	p := startProxy(t, sharedCluster(t), useLongWait)

@@ -5,11 +5,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestLongStatements checks that a statement over 4 MB pins its session only if it creates session
 // state, that the session keeps that state, and that another client does not see it.
 func TestLongStatements(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startSingleConnProxy(t)
 	long := "select length('" + strings.Repeat("we set a load "+strings.Repeat("x", 1009)+" ", 5<<10) + "')"

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/session"
 )
@@ -127,6 +128,7 @@ func TestQueriesCountEveryPath(t *testing.T) {
 }
 
 func TestQueriesNameTheCause(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)

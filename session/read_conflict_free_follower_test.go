@@ -13,6 +13,7 @@ import (
 // TestConflictFreeFollower checks that a read cancelled by a recovery conflict is retried on a
 // conflict-free follower, and that the statement then starts there for every session.
 func TestConflictFreeFollower(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
 	pgtest.Must(t, c.Nodes()[2].Set(t.Context(), "max_standby_streaming_delay", "-1"))

@@ -89,6 +89,7 @@ func TestDryRun(t *testing.T) {
 // TestDryRunWithReplayDelay checks that a dry run reports a read right after a write as stale and as
 // waiting, but not a read after the write has been replayed.
 func TestDryRunWithReplayDelay(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) { enableDryRun(s); useLevelSession(s) })

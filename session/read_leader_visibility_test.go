@@ -14,6 +14,7 @@ import (
 // a follower already shows it. The commit must then be visible on the leader to the session that
 // saw it, to a session that imports its token, and to any session at level strong.
 func TestLeaderVisibility(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	const onLeader = "select 1; select count(*) from seen" // a multi-statement query runs on the leader

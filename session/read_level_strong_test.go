@@ -44,6 +44,7 @@ func TestStrongWithOpenTransaction(t *testing.T) {
 // TestStrongWithSpeculativeReads checks that a history through two proxies is linearizable when reads
 // are speculative and some speculations fail.
 func TestStrongWithSpeculativeReads(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 10 * time.Millisecond})
 	proxies := []*proxy{startProxy(t, c, useLongWait), startProxy(t, c, useLongWait)}

@@ -401,6 +401,7 @@ func TestShortcutRespectsLevels(t *testing.T) {
 // TestFailedSpeculation checks that a speculative read that missed a commit is retried, whatever its first
 // response was. Its connection is reused unless that response is slow.
 func TestFailedSpeculation(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	follower, past := c.Followers()[0], connectDirect(t, c.Leader())

@@ -109,6 +109,7 @@ func TestStateBehindOtherSyntax(t *testing.T) {
 // TestNameThatTheServerChanges reads through functions in column notation whose names the server
 // truncates or converts, so that the catalog has them in another form.
 func TestNameThatTheServerChanges(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "CREATE DATABASE japanese TEMPLATE template0 ENCODING 'EUC_JP' LOCALE 'C'", nil)
 	for database, name := range map[string]string{"postgres": strings.Repeat("a", 62) + "é", "japanese": strings.Repeat("é", 25)} {

@@ -269,6 +269,7 @@ func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 
 // The proxy's own responses to transaction commands must match those of a server.
 func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, hotAndQuiet, nil)
 	type messages = []pgproto3.FrontendMessage

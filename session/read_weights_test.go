@@ -37,6 +37,7 @@ func inRange(n, least, most int) bool { return least <= n && n <= most }
 // TestWeights checks that sessions are distributed over the followers by weight. For 200 sessions,
 // the bounds are five standard deviations from the mean.
 func TestWeights(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, c := range []struct {
 		weights     []uint
@@ -128,6 +129,7 @@ func TestNearest(t *testing.T) {
 // TestNoFollowerIsNotLateFollower checks that the fallback for no usable follower is independent of
 // the fallback for a wait timeout.
 func TestNoFollowerIsNotLateFollower(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	with := func(spent, none placement.Fallback) *pgx.Conn {

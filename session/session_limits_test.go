@@ -22,6 +22,7 @@ func liveHeap() int {
 // TestClientCannotFillMemory checks that the proxy stores a limited amount for one client, whatever it
 // sends, and that the client's statements and settings still work.
 func TestClientCannotFillMemory(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
@@ -151,6 +152,7 @@ func TestClientCannotFillMemory(t *testing.T) {
 // TestSharedStatementsCountOnce checks that clients are not pinned for statements that the proxy stores
 // once, and that the same amount of different statements does pin them.
 func TestSharedStatementsCountOnce(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitCatalog(t)
 	padding := "/*" + strings.Repeat("x", 4<<20) + "*/" // too long to analyze, which is quicker
@@ -188,6 +190,7 @@ func TestSearchPathDoesNotCopyStatements(t *testing.T) {
 // TestLongParseOfNameInUse checks that a statement which the proxy cannot store does not replace one
 // with the same name.
 func TestLongParseOfNameInUse(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitCatalog(t)
 	long := parse("s", "select 2 /*"+strings.Repeat("x", 32<<20)+"*/")

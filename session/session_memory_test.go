@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // memoryInUse returns the heap and stack bytes in use after a garbage collection.
@@ -21,6 +23,7 @@ func memoryInUse() uint64 {
 // reading from the server instead of buffering. As a control, the client then receives the whole
 // result.
 func TestClientThatDoesNotRead(t *testing.T) {
+	pgtest.Long(t)
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)

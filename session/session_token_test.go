@@ -103,11 +103,12 @@ func TestDelivery(t *testing.T) {
 // TestReadYourWritesLazily checks read-your-writes and monotonic reads with lazy delivery, where a
 // commit's LSN is determined only when a read needs it.
 func TestReadYourWritesLazily(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 50 * time.Millisecond})
 	p := startProxy(t, c, func(s *settings) { useLevelSession(s); s.session.Policy.Delivery = placement.DeliverLazy })
 	p.awaitFollowers(t, 2)
-	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession}))
+	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession()}))
 	if n := p.server.Stat().Probes; n != 0 {
 		t.Errorf("%d LSN queries after commits", n)
 	}
@@ -123,6 +124,7 @@ func (p *proxy) awaitLeaderSample(t *testing.T) {
 // TestLazyDeliveryAfterFailover checks how a failover is reported for commits whose LSNs had not been queried: as
 // lost, as unknown, or not at all if they survived.
 func TestLazyDeliveryAfterFailover(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	t.Run("lost", func(t *testing.T) {
 		c, p := startWithStoppedReplication(t, nil)

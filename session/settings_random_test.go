@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // randomSettingStatements are the statements that the random sessions choose from. They change settings or
@@ -39,7 +41,7 @@ const showSettingsQuery = "select current_setting('timezone'), current_setting('
 // TestRandomSettings runs the random settings comparison with a fixed seed.
 func TestRandomSettings(t *testing.T) {
 	t.Parallel()
-	compareRandomSettings(t, 1, 1500)
+	compareRandomSettings(t, 1, pgtest.Size(500, 1500))
 }
 
 // compareRandomSettings runs random statements in several sessions, both through the proxy and directly, and

@@ -59,6 +59,7 @@ func TestStartupDefaults(t *testing.T) {
 // TestResetInFollowerTxn resets a startup setting on a follower, which then lags. The transaction is repeated on the
 // leader, or on its own connection if the leader's pool is full. The same RESET gives the server's default on both.
 func TestResetInFollowerTxn(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 1 })
 	r, writer := p.dialRaw(t, map[string]string{"options": "-c search_path=$User,public"}), p.dialRaw(t, nil)
@@ -189,6 +190,7 @@ func TestSettingsTrialKeepsUnnamedStatements(t *testing.T) {
 
 // TestResetInFunction resets a startup setting in code that a statement calls.
 func TestResetInFunction(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	bodies := []string{
 		"set local search_path to other; set local search_path to default",
@@ -263,6 +265,7 @@ func TestProxyQueryTakesFreshSnapshot(t *testing.T) {
 // TestResetOfCustomStartupSetting resets a custom startup setting in other ways than by a single command, also where the
 // role has a default for it.
 func TestResetOfCustomStartupSetting(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create role plain login; create role with_default login; alter role with_default set app.t = 'shared';
 		create function resets() returns void language plpgsql as $$ begin set app.t = 'other'; reset app.t; end $$;

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // settingsScripts are scripts for corner cases of settings. Between their requests, another session
@@ -98,6 +100,7 @@ var settingsScripts = map[string][]turn{
 // TestSettingsSameAsDirect checks that each script in settingsScripts gets the same responses as on
 // a direct connection, while another session shares the pool.
 func TestSettingsSameAsDirect(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, size := range []int{1, 5} {
 		p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = size })

@@ -123,6 +123,7 @@ func TestTxnCanMoveAfterCancelledWait(t *testing.T) {
 // TestParseLosesLastLeaderConn lets a read and a Parse of one thread leave their lagging follower at the same
 // time, when the leader has a connection for only one of them.
 func TestParseLosesLastLeaderConn(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 2 })
 	writer := p.connect(t, "")
@@ -251,6 +252,7 @@ func TestClosedPortalCausesNoWaitForLeader(t *testing.T) {
 // TestUnusedUnnamedPortalIsGivenUp leaves the unnamed portal unfinished, as asyncpg's fetchrow and pgjdbc's setMaxRows do.
 // A request that does not replace it then needs newer data. In the control the follower has that data, and the portal lasts.
 func TestUnusedUnnamedPortalIsGivenUp(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", nil)
 	// Otherwise the leader may prune the dropped table's catalog rows, and the portal then blocks the control's replay.
@@ -330,6 +332,7 @@ func TestClosedPortalOfGivenSettingMoves(t *testing.T) {
 // TestFetchDoesNotWaitForFollower fetches rows in steps, as drivers do with a fetch size, while the follower replays
 // nothing. The rows come from the portal's snapshot. Some other requests need no replay either.
 func TestFetchDoesNotWaitForFollower(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table changed as select generate_series(1, 10) v;
 		create function same(int) returns int stable language plpgsql as 'begin return $1; end';

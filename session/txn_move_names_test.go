@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestMovedTxnLeavesNoClientNames moves a transaction whose follower connection has statements under its client's names.
@@ -102,6 +104,7 @@ func TestMoveRepeatsNoStatementThatUsesNames(t *testing.T) {
 // TestPinnedFailedTxnReadsFreshRows rolls back and reads in one request, after the transaction has used its
 // statements' names on a follower.
 func TestPinnedFailedTxnReadsFreshRows(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table t as select 0 v", nil)
 	const read = "select v from t"

@@ -251,6 +251,7 @@ func TestOptimisticPortals(t *testing.T) {
 // TestRandomNotOptimistic compares random sessions with a direct connection, with optimistic
 // transactions disabled.
 func TestRandomNotOptimistic(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	st := newSceneEnv(t)
 	st.change = beginOnServer
@@ -266,6 +267,7 @@ func TestRandomNotOptimistic(t *testing.T) {
 // transactions, while followers stall and their connections are cut. Each transaction must see the
 // previous increment, and must not see another row go back after it moves to the leader.
 func TestOptimisticUnderFaults(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	const sessions, each = 8, 40
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 5 * time.Millisecond})

@@ -62,6 +62,7 @@ func (h *lagFixture) write() string {
 // TestRequestedConsistency checks that a session gets the level or token that it requests, whether
 // or not its follower is up to date.
 func TestRequestedConsistency(t *testing.T) {
+	pgtest.Long(t)
 	h := newLagFixture(t)
 	for what, test := range map[string]func(*testing.T, *lagFixture){
 		"in a read-only transaction": testChangeInReadOnlyTxn, "follower is up to date": testStaysOnCurrentFollower,

@@ -11,6 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // show returns the result of SHOW for the proxy variable lsnproxy.<name>.
@@ -168,6 +170,7 @@ func TestShowKeepsSetOfItsPipeline(t *testing.T) {
 
 // TestUndoneLevelGivesNoStaleRead undoes the level eventual in a transaction on a follower. The control keeps it.
 func TestUndoneLevelGivesNoStaleRead(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table t as select 0 v", nil)
 	const weak = "set local lsnproxy.consistency = eventual"

@@ -86,6 +86,7 @@ func TestChainedCommitGivesTokenAndPublishesDDL(t *testing.T) {
 // TestCommitPublishesDDLAfterOtherEndTags has requests whose command tags look like the end of a block, followed by a command
 // that commits by itself. Without the WAL stream, only the real COMMIT tells the proxy of the DDL.
 func TestCommitPublishesDDLAfterOtherEndTags(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	const plain = "CREATE OR REPLACE FUNCTION f() RETURNS bool LANGUAGE sql STABLE AS 'SELECT false'"
 	_, p := startWithSchema(t, 1, plain, func(s *settings) { useLongWait(s); withoutWALStream(s) })

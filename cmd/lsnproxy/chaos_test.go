@@ -43,14 +43,23 @@ type chaos struct {
 
 // TestChaos checks that with durability sync no acknowledged write is lost, no session gets an
 // inconsistent read, and writes resume after each fault.
-func TestChaos(t *testing.T) { runChaos(t, "sync", 3, rand.Uint64(), chaosActions...) }
+func TestChaos(t *testing.T) {
+	pgtest.Long(t)
+	runChaos(t, "sync", 3, rand.Uint64(), chaosActions...)
+}
 
 // TestChaosTakeOver checks the guarantees of TestChaos when the leader fails during a take-over.
-func TestChaosTakeOver(t *testing.T) { runChaos(t, "sync", 2, rand.Uint64(), leaderLossInTakeOver) }
+func TestChaosTakeOver(t *testing.T) {
+	pgtest.Long(t)
+	runChaos(t, "sync", 2, rand.Uint64(), leaderLossInTakeOver)
+}
 
 // TestChaosAsync checks that with durability async a failover loses no more than its record states.
 // A session whose write was lost must get an error before it can read the older state.
-func TestChaosAsync(t *testing.T) { runChaos(t, "async", 1, rand.Uint64(), chaosActions...) }
+func TestChaosAsync(t *testing.T) {
+	pgtest.Long(t)
+	runChaos(t, "async", 1, rand.Uint64(), chaosActions...)
+}
 
 func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions ...chaosAction) {
 	t.Logf("seed %d", seed)

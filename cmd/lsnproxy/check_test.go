@@ -21,6 +21,7 @@ import (
 
 // TestCheckUser checks that the prediction of `check --user` matches the outcome of a real login.
 func TestCheckUser(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true, HBA: []string{
 		"hostssl all opened 127.0.0.1/32 cert", "hostssl all told 127.0.0.1/32 password", pgcluster.DemandSCRAM,

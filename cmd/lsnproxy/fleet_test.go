@@ -4,11 +4,14 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestFleet runs the demo with three proxies. Each proxy must send the first read to a follower,
 // and writes through any proxy must be visible through the others, also after the leader is killed.
 func TestFleet(t *testing.T) {
+	pgtest.Long(t)
 	const script = `
 set -e
 for p in $LSNPROXY_PORTS; do

@@ -33,6 +33,7 @@ import (
 // All pages share one cluster. The blocks of a page run in order, in a database and a working
 // directory of their own.
 func TestManual(t *testing.T) {
+	pgtest.Long(t)
 	pages, err := filepath.Glob("../../docs/*.md")
 	pgtest.Must(t, err)
 	if len(pages) == 0 {

@@ -21,6 +21,7 @@ import (
 // that connects meanwhile may see an error. The pause must end when the command exits with any
 // status, and when the pausing process is killed.
 func TestPauseCommand(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startLsnproxy(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Nodes()[0].Addr(), "--node", cluster.Nodes()[1].Addr())

@@ -274,6 +274,7 @@ func processesUnder(t *testing.T, dir string) []string {
 
 // TestDemoEnds checks that the demo leaves no processes or files behind, whichever signal ends it.
 func TestDemoEnds(t *testing.T) {
+	pgtest.Long(t)
 	for _, end := range []struct {
 		signal syscall.Signal
 		status int
@@ -295,6 +296,7 @@ func TestDemoEnds(t *testing.T) {
 
 // TestDemoSuggestedCommands runs the commands that the demo suggests.
 func TestDemoSuggestedCommands(t *testing.T) {
+	pgtest.Long(t)
 	p := startLsnproxy(t, "demo", "--followers", "1", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	p.awaitLine("Try")
 	p.awaitLine("Ctrl-C")
@@ -349,6 +351,7 @@ func TestDemoSuggestedCommands(t *testing.T) {
 // TestDemoCommandEnds checks that the demo forwards signals to its command and exits with the
 // command's status, and that killing the demo also kills the command.
 func TestDemoCommandEnds(t *testing.T) {
+	pgtest.Long(t)
 	for _, end := range []struct {
 		signal syscall.Signal
 		status int

@@ -18,6 +18,7 @@ import (
 // the first, the leader returns as a follower. After the second, it stays down, and so does a
 // follower until it is declared dead.
 func TestPowerCutAndDeadServer(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	nodes := cluster.Nodes()

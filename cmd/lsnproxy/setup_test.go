@@ -96,6 +96,7 @@ func wantText(t *testing.T, text string, parts ...string) string {
 // TestCheckServers sets up a monitoring role only by pasting what `lsnproxy check` prints, and then
 // breaks the setup in several ways.
 func TestCheckServers(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := startSecureCluster(t)
 	paste := func(output string, parts ...string) {

@@ -21,7 +21,10 @@ import (
 )
 
 // TestSwitchover checks that pgbench sees no error during repeated switchovers.
-func TestSwitchover(t *testing.T) { runSwitchovers(t, 2) }
+func TestSwitchover(t *testing.T) {
+	pgtest.Long(t)
+	runSwitchovers(t, 2)
+}
 
 func runSwitchovers(t *testing.T, times int) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2})

@@ -29,6 +29,7 @@ import (
 // process while a transaction continues in the old process. A new process with a different identity
 // is refused.
 func TestTakeOverElection(t *testing.T) {
+	pgtest.Long(t)
 	c := pgtest.Start(t, pgcluster.Options{})
 	agent := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // a fake Patroni that reports the node as leader
 	t.Cleanup(agent.Close)
@@ -76,6 +77,7 @@ func TestTakeOverElection(t *testing.T) {
 // TestTakeOverElectionResumed checks that the old process rejoins the election if the new process
 // takes the election state and disconnects before it serves.
 func TestTakeOverElectionResumed(t *testing.T) {
+	pgtest.Long(t)
 	c := pgtest.Start(t, pgcluster.Options{})
 	file := proxytest.WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
 	p := startLsnproxy(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
@@ -156,6 +158,7 @@ func upgradeMember(t *testing.T, m *demo.Member) (pid int) {
 // TestTakeOverFleet replaces three proxies in promote mode one after another under load, with
 // --take-over and with SIGUSR2. No transaction may fail.
 func TestTakeOverFleet(t *testing.T) {
+	pgtest.Long(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	f := startTestFleet(t, c, nil, "shutdown_grace=2m")
 	var load []*pgbenchRun

@@ -90,6 +90,7 @@ func awaitDisconnect(t *testing.T, conn *pgx.Conn) {
 // TestTakeOverTwiceWithTLSClients leaves one client in each of three processes of a proxy that
 // votes, and checks that the processes act as one proxy until they are stopped together.
 func TestTakeOverTwiceWithTLSClients(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	const lease = 2 * time.Second
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -193,6 +194,7 @@ func TestTakeOverTwiceWithTLSClients(t *testing.T) {
 // TestTakeOverIdleClients checks that the old process disconnects idle clients and consoles, keeps
 // active and pinned clients, and shuts down when the new process dies.
 func TestTakeOverIdleClients(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startTLSProxy(t, pgtest.Start(t, pgcluster.Options{}), "shutdown_grace: 1s\ntake_over: {keep_idle_clients: 2s}")
 	pinned, inTransaction, active, idle := p.connect("postgres"), p.connect("postgres"), p.connect("postgres"), p.connect("postgres")

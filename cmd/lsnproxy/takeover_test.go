@@ -137,7 +137,7 @@ func (f *takeOverFixture) awaitLoad(more int) {
 	}
 }
 
-// TestTakeOver replaces a proxy ten times under load. pgbench, idle clients and a client that reads
+// TestTakeOver replaces a proxy repeatedly under load. pgbench, idle clients and a client that reads
 // its own writes must not notice. As controls, an ordinary restart disconnects idle clients, and
 // test.ignore_positions causes stale reads.
 func TestTakeOver(t *testing.T) {
@@ -164,7 +164,7 @@ func TestTakeOver(t *testing.T) {
 	})
 
 	pid := f.cmd.Process.Pid
-	for range 10 {
+	for range pgtest.Size(2, 10) {
 		f.awaitLoad(20)
 		pid = f.upgradeAndWait(pid)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestNeedsBacklogCopy(t *testing.T) {
@@ -41,6 +42,7 @@ func TestNeedsBacklogCopy(t *testing.T) {
 }
 
 func TestBacklogIsCopiedUntilTheServerLeadsAgain(t *testing.T) {
+	pgtest.Long(t)
 	s := startSiteWithTimeout(t, failover.Promote, 3*time.Second)
 	leader := s.nodes[0]
 	must(t, s.nodes[1].Kill()) // so that no failover can replace the leader

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // openSession runs statements on a connection to the first node, which stays open.
@@ -26,6 +27,7 @@ func (s *site) openSession(sql string) *pgx.Conn {
 }
 
 func TestLeaderOutlastsALockedCatalogAndACrashDuringIt(t *testing.T) {
+	pgtest.Long(t)
 	const timeout = 2 * testTimeout
 	s := startSiteWithTimeout(t, failover.Promote, timeout)
 	a := s.startAgent(0, 0)

@@ -36,6 +36,7 @@ func holdInRecovery(t *testing.T, n *pgcluster.Node) (release func()) {
 }
 
 func TestExitingAgentStopsARecoveryThatOutlastsTheLease(t *testing.T) {
+	pgtest.Long(t)
 	n := startSite(t, failover.Observe).nodes[1]
 	for _, lease := range []time.Duration{time.Hour, 0} {
 		release := holdInRecovery(t, n)

@@ -17,6 +17,7 @@ import (
 )
 
 func TestServerThatWouldNotStartIsNotStopped(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
 	n := cluster.Leader()

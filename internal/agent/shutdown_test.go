@@ -15,6 +15,7 @@ import (
 )
 
 func TestShutdownDoesNotWaitForAStalledStandby(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Observe)
 	ctx, data := t.Context(), s.nodes[0].DataDir()
 	stalled, err := pgconn.Connect(ctx, "postgres://postgres@"+s.nodes[0].ServerAddr()+"/?sslmode=disable&replication=true&wal_sender_timeout=0")

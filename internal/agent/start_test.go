@@ -11,10 +11,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // A former leader returns while its successor is down, so it cannot rejoin.
 func TestStartDuringALaterFailover(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, lateCommit := range []bool{false, true} {
 		t.Run(fmt.Sprint("lateCommit=", lateCommit), func(t *testing.T) {
@@ -111,6 +113,7 @@ func (s *site) psql(i int, database, sql string) string {
 
 // A start would copy the template again, with any later rows that have been written to disk.
 func TestServerThatCrashedAfterADatabaseWasCopiedIsRejoined(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, promoted := range []bool{false, true} {
 		t.Run(fmt.Sprint("promoted=", promoted), func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestWaitForWALIsToldFromSlowRecovery(t *testing.T) {
@@ -40,6 +41,7 @@ func TestWaitForWALIsToldFromSlowRecovery(t *testing.T) {
 }
 
 func TestFollowerThatAcceptsNoConnectionsIsNoticed(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Observe)
 	n := s.nodes[1]
 	batch, err := s.connectDirectly(t.Context(), 0)

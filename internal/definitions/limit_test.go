@@ -39,6 +39,7 @@ func TestLoadLimiter(t *testing.T) {
 }
 
 func TestManyDatabases(t *testing.T) {
+	pgtest.Long(t)
 	h := newHarness(t)
 	t.Run("idle", func(t *testing.T) { testIdleDatabase(h.in(t)) })
 	t.Run("limit", func(t *testing.T) { testLoadsWaitForSlot(h.in(t)) })

@@ -145,6 +145,7 @@ CREATE ACCESS METHOD other TYPE TABLE HANDLER heap_tableam_handler; CREATE TABLE
 // TestTablesThatAnExtensionManages imitates TimescaleDB, which reads a chunk's compressed rows from a
 // table that no system catalog ties to the chunk.
 func TestTablesThatAnExtensionManages(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	h := newHarness(t)
 	h.exec(`CREATE SCHEMA internal; ALTER EXTENSION plpgsql ADD SCHEMA internal; CREATE TABLE hot(); CREATE TABLE quiet()
@@ -186,6 +187,7 @@ func TestTypesNewerThanTheMap(t *testing.T) {
 // TestTemporaryTablesDoNotPreventLoads runs DDL while temporary tables are created and dropped and
 // the follower lags.
 func TestTemporaryTablesDoNotPreventLoads(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	h := newHarness(t)
 	h.exec("CREATE TABLE quiet(id int); CREATE ROLE app")
@@ -224,6 +226,7 @@ func TestTemporaryTablesDoNotPreventLoads(t *testing.T) {
 }
 
 func TestDatabasesAreTrackedByOID(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	h := newHarness(t)
 	write := func(database, sql string) {
@@ -288,6 +291,7 @@ func TestGapCountsAsWrite(t *testing.T) {
 
 // TestCatalogLoadsWithoutFollower pauses replay, so that a catalog can come only from the leader and a map not at all.
 func TestCatalogLoadsWithoutFollower(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	h := newHarness(t)
 	h.exec("CREATE TABLE quiet()")

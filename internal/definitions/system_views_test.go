@@ -11,6 +11,7 @@ import (
 
 // The definitions of the system views are fetched once, and again after a view was replaced.
 func TestSystemViews(t *testing.T) {
+	pgtest.Long(t)
 	server := pgtest.Start(t, pgcluster.Options{}).Leader()
 	line, err := backend.Open(t.Context(), server.Addr(), backend.Login{User: "postgres", Database: "postgres"})
 	pgtest.Must(t, err)

@@ -9,6 +9,7 @@ import (
 )
 
 func TestTenants(t *testing.T) {
+	pgtest.Long(t)
 	h := newHarness(t)
 	t.Run("legacy bytes", func(t *testing.T) { testLegacyBytes(h.in(t)) })
 	t.Run("client logins", func(t *testing.T) { testClientLogins(h.in(t)) })

@@ -17,6 +17,7 @@ import (
 
 // TestLeaderCannotCommit checks /readyz?write of a single proxy in observe mode.
 func TestLeaderCannotCommit(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{}).Nodes()[0]
 	c := mustLoad(t, config.Source{Nodes: []string{leader.Addr()}, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "failover.timeout=1s"}})

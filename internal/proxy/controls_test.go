@@ -125,6 +125,7 @@ func expectResult(t *testing.T, what string, result <-chan string, want string) 
 const appliedOnBoth = "p1 applied; p2 applied"
 
 func TestControls(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	k := &controlCluster{servers: pgtest.Start(t, pgcluster.Options{Followers: 1}), join: ports.NextAddress()}
 	k.p1, k.p2 = k.startProxy(t, "p1", k.join), k.startProxy(t, "p2", ports.NextAddress())

@@ -65,6 +65,7 @@ func queryText(t *testing.T, conn *pgx.Conn, sql string) (value string) {
 // TestCutover moves clients to a cluster whose LSNs are lower on the same timeline, and whose
 // follower lacks the last write before RESUME.
 func TestCutover(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	blue := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	o := pgtest.Quick(pgcluster.Options{Followers: 1})

@@ -90,6 +90,7 @@ func (s *dnsService) awaitNodes(p *Proxy, want string) {
 // and removed with the addresses without client errors. Certificates are verified against the name.
 // A failed lookup changes nothing.
 func TestNodesByName(t *testing.T) {
+	pgtest.Long(t)
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2, TLS: true})
 	cert, key, err := cluster.Authority().Issue("server", serviceName, "127.0.0.1")
 	pgtest.Must(t, err)
@@ -184,6 +185,7 @@ func TestResolveNames(t *testing.T) {
 // often than a View has node slots. The proxy must keep finding the follower, and no session may
 // get a stale read.
 func TestChangingAddresses(t *testing.T) {
+	pgtest.Long(t)
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr()
 	s := newService(t)

@@ -22,6 +22,7 @@ import (
 // owner of a database could give it. They are set on the role, so that they do not apply to the
 // test's clients. No server may log an error.
 func TestTenantCannotAffectOwnQueries(t *testing.T) {
+	pgtest.Long(t)
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	connect := func(address, user, database string) *pgx.Conn {
 		conn, err := pgx.Connect(pgtest.Soon(t), "postgres://"+user+"@"+address+"/"+database+"?sslmode=disable&default_query_exec_mode=simple_protocol&client_encoding=UTF8")

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // replaceLeaderWithBacklog returns a former leader that has diverged, an archived segment, and two later ones
@@ -40,6 +41,7 @@ func replaceLeaderWithBacklog(t *testing.T, stop pgcluster.Mode) (u *unattended,
 }
 
 func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		takenOver    string
@@ -93,6 +95,7 @@ func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
 }
 
 func TestSegmentThatHasLeftPgWAL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, deleted := range map[string]bool{"deleted by an operator": true, "moved by an interrupted rejoin": false} {
 		t.Run(name, func(t *testing.T) {
@@ -121,6 +124,7 @@ func TestSegmentThatHasLeftPgWAL(t *testing.T) {
 }
 
 func TestMovedSegmentThatCannotBeMarkedIsFoundAgain(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, _, segment, _ := replaceLeaderWithBacklog(t, pgcluster.Immediate)
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -139,6 +143,7 @@ func TestMovedSegmentThatCannotBeMarkedIsFoundAgain(t *testing.T) {
 }
 
 func TestReplacingAServerNeedsItsBacklogKept(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -160,6 +165,7 @@ func TestReplacingAServerNeedsItsBacklogKept(t *testing.T) {
 }
 
 func TestRejoinKeepsTheBranchSegmentOutOfTheArchive(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, stoppedByHand := range []bool{false, true} {
 		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "touch ../../archived-%f"})

@@ -49,6 +49,7 @@ func TestKeptWALIsArchivedOnlyByItsCluster(t *testing.T) {
 
 // A follower marks what it receives as archived while archive_mode is on.
 func TestReceivedWALIsKeptAfterAChangeOfArchiveMode(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, running := range []string{"on", "always"} {
 		t.Run(running, func(t *testing.T) {

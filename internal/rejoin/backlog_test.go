@@ -11,10 +11,12 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // A former leader follows its successor before its rejoin, and a restartpoint deletes its backlog.
 func TestCopiedBacklogOutlastsARestartpoint(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ noCopy, killedRejoin, leadsAgain, restored, contradicted, kept bool }{
 		"rejoin":                      {kept: true},
@@ -124,6 +126,7 @@ func TestOnlyCompleteAndSharedSegmentsOfABacklogAreKept(t *testing.T) {
 
 // One changed byte stands for the WAL of a restored copy that has streamed by chance.
 func TestBacklogOfAServerThatHasFollowedIsCompared(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

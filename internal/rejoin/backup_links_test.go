@@ -9,6 +9,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestSkippedFiles(t *testing.T) {
@@ -39,6 +40,7 @@ func TestSkippedFiles(t *testing.T) {
 }
 
 func TestCopyThatLacksALinkedDatabaseIsDiscarded(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -61,6 +63,7 @@ func TestCopyThatLacksALinkedDatabaseIsDiscarded(t *testing.T) {
 }
 
 func TestCloneStoresNoPasswordFromAPasswordFile(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

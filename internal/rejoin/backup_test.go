@@ -10,11 +10,13 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // A follower whose slot was invalidated, and whose WAL the leader has removed, gets a base backup.
 // It keeps its tablespace location, its separate WAL directory and its recovery_min_apply_delay.
 func TestRejoinCopies(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off"}})
 	theirs, ours, log := filepath.Join(s.leader.DataDir(), "../space"), s.path("../space"), s.path("../wal")
 	for _, dir := range []string{theirs, ours, log} {
@@ -114,6 +116,7 @@ func TestCopyLeavesOtherDirectoriesAlone(t *testing.T) {
 }
 
 func TestCopyKeepsATablespaceInsideTheDataDir(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	theirs := filepath.Join(s.leader.DataDir(), "../space")
 	s.chown(os.Mkdir(theirs, 0o700), mustValue(filepath.Rel(s.node.DataDir(), theirs)))
@@ -141,6 +144,7 @@ func TestCopyKeepsATablespaceInsideTheDataDir(t *testing.T) {
 }
 
 func TestServerWithoutChecksumsIsNotRewoundToALeaderWithThem(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_log_hints": "on"}})
 	must(t, s.run("pg_checksums", "--disable", "--no-sync", s.node.DataDir()))
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own', true)")

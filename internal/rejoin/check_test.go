@@ -9,9 +9,11 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestCheckHostNoticesWhatALeaderIgnores(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	r, conf := s.newRejoin(), filepath.Join(s.node.DataDir(), autoConf)
 	expect := func(settings, want string) {

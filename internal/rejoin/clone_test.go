@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestCloneRefusesADirectoryInsideAnotherServers(t *testing.T) {
@@ -52,6 +53,7 @@ FATAL:  configuration file "x" contains errors
 }
 
 func TestReplacedDirectoryMayBeTheWorkingDirectory(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	t.Chdir(s.node.DataDir())
 	r := s.newRejoin()
@@ -98,6 +100,7 @@ func TestNewServerKeepsFilesThatWereAddedDuringTheCopy(t *testing.T) {
 }
 
 func TestCloneDuringManySubtransactionsSucceeds(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	batch, err := pgx.Connect(t.Context(), s.leader.URL("postgres"))
 	must(t, err)
@@ -136,6 +139,7 @@ func TestFindExternalConfig(t *testing.T) {
 }
 
 func TestCloneDoesNotTakeAFileThatTheLeaderDoesNotUse(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -163,6 +167,7 @@ func TestCloneDoesNotTakeAFileThatTheLeaderDoesNotUse(t *testing.T) {
 
 // After a move by data_directory, -D names the former directory, whose files the leader goes on using.
 func TestCloneTellsALinkToTheDataDirectoryFromACopy(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 0, nil)
 	leader := u.cluster.Nodes()[0]

@@ -12,11 +12,13 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // With a restore_command, a server can follow a leader that has removed the WAL to compare. A copy of the former
 // leader has changes of its own, wherever its WAL ends.
 func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ switches, restarts int }{"the original": {0, 1}, "a shorter copy": {1, 0}, "an equal copy": {0, 0}, "a longer copy": {0, 1}} {
 		t.Run(name, func(t *testing.T) {
@@ -61,6 +63,7 @@ func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
 
 // The copy's last record before the branch point equals the leader's, or that point lies in its padding.
 func TestCopyThatSwitchesSegmentsIsReplaced(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, inPadding := range []bool{false, true} {
 		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "restore_command": "false", "archive_mode": "on", "archive_command": "true"})
@@ -90,6 +93,7 @@ func TestCopyThatSwitchesSegmentsIsReplaced(t *testing.T) {
 }
 
 func TestCopyDoesNotStartUntilItIsReplaced(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, reason := range []string{"cannot rewind", "each started a timeline"} {
 		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
@@ -136,6 +140,7 @@ func TestRunningServerGetsNoGuard(t *testing.T) {
 }
 
 func TestUncomparedPrimaryIsGuardedUnlessItHasLed(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "0"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -160,6 +165,7 @@ func TestUncomparedPrimaryIsGuardedUnlessItHasLed(t *testing.T) {
 }
 
 func TestFailedRewindKeepsTheGuardAndTheMarksOfAPromotedServer(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -195,6 +201,7 @@ func TestFailedRewindKeepsTheGuardAndTheMarksOfAPromotedServer(t *testing.T) {
 
 // Only the newest timeline of a server that cannot be compared may be a copy's own.
 func TestUncomparedFollowerKeepsOnlyTheBacklogOfEarlierTimelines(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -221,6 +228,7 @@ func TestUncomparedFollowerKeepsOnlyTheBacklogOfEarlierTimelines(t *testing.T) {
 }
 
 func TestShortFileInTheArchiveShowsNothing(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

@@ -6,10 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // Each scene has the server's directory "data" with initdb's files, another server's "other", and "etc".
 func TestFindConfig(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 0, nil)
 	n := u.cluster.Nodes()[0]

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // queryIn runs a statement in another database than postgres.
@@ -40,6 +41,7 @@ func copyShopByFiles(n *pgcluster.Node) string {
 }
 
 func TestRewindAfterTheLeaderHasCopiedADatabase(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		compression, thenInShop, then, want string
@@ -69,6 +71,7 @@ func TestRewindAfterTheLeaderHasCopiedADatabase(t *testing.T) {
 }
 
 func TestRewindChecksTheWALThatOnlyTheArchiveHas(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ inShop, want string }{
 		"the template stays":    {"", "pg_rewind to"},
@@ -105,6 +108,7 @@ func TestRewindChecksTheWALThatOnlyTheArchiveHas(t *testing.T) {
 }
 
 func TestBaseBackupDuringWhichADatabaseMovesIsDiscarded(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, n, leader, _ := newShop(t, nil)
 	u.promote(leader)
@@ -132,6 +136,7 @@ func TestBaseBackupDuringWhichADatabaseMovesIsDiscarded(t *testing.T) {
 }
 
 func TestCrashRecoveryDoesNotCopyADatabaseAgain(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, leader, n, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
 	query(t, leader, fileCopy)
@@ -146,6 +151,7 @@ func TestCrashRecoveryDoesNotCopyADatabaseAgain(t *testing.T) {
 }
 
 func TestCopyThatIsDroppedAgainNeedsNoBaseBackup(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, old, leader, fileCopy := newShop(t, nil)
 	u.promote(leader)
@@ -157,6 +163,7 @@ func TestCopyThatIsDroppedAgainNeedsNoBaseBackup(t *testing.T) {
 }
 
 func TestCopyThatACrashedServerHasNotReplayedNeedsNoBaseBackup(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, leader, n, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
 	query(t, n, "SELECT pg_wal_replay_pause()")
@@ -193,6 +200,7 @@ func TestCrashAfterATablespaceIsReplaced(t *testing.T) {
 }
 
 func TestDropThatIsNotReplayedDoesNotHideACopy(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, leader, n, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
 	query(t, leader, fileCopy)
@@ -211,6 +219,7 @@ func TestDropThatIsNotReplayedDoesNotHideACopy(t *testing.T) {
 
 // From PostgreSQL 16 on, pg_rewind accepts a leader that has had no checkpoint since its promotion.
 func TestRewindDoesNotRepeatACopyThatBothServersMade(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, old, leader, fileCopy := newShop(t, map[string]string{"checkpoint_timeout": "1h"})
 	query(t, leader, "CHECKPOINT") // or else replay would build the template again
@@ -229,6 +238,7 @@ func TestRewindDoesNotRepeatACopyThatBothServersMade(t *testing.T) {
 }
 
 func TestRejoinUndoesChangesBetweenTwoLostMoves(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u, old, leader, _ := newShop(t, map[string]string{"allow_in_place_tablespaces": "on", "autovacuum": "off"})
 	query(t, old, "CREATE TABLESPACE space LOCATION ''")

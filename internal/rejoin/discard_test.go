@@ -13,11 +13,13 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // The former leader has a commit that the new one lacks, a logical slot, WAL that is not archived,
 // and recovery targets.
 func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{
 		"wal_level": "logical", "archive_mode": "on", "archive_command": "test -d ../archive && cp $PGDATA/%p $ARCHIVE/%f",
@@ -97,6 +99,7 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 // The former leader has restarted as a follower and replayed a checkpoint. Its next restartpoint would
 // delete the WAL that it has not archived.
 func TestUnarchivedWALOfARunningFollowerIsKept(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, keep := range map[string]func(*Rejoin, context.Context) error{"rejoin": (*Rejoin).Run, "no restart": (*Rejoin).KeepLedWAL} {
 		t.Run(name, func(t *testing.T) { testUnarchivedWALOfARunningFollower(t, keep) })
@@ -128,6 +131,7 @@ func testUnarchivedWALOfARunningFollower(t *testing.T, keep func(*Rejoin, contex
 
 // The shutdown removes old WAL with its archive status, and the rejoin puts that WAL back.
 func TestRestoredWALIsNotArchivedAgain(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "true", "wal_keep_size": "0"})
 	leader, follower := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -144,6 +148,7 @@ func TestRestoredWALIsNotArchivedAgain(t *testing.T) {
 }
 
 func TestFormerLeaderFinishesOnlyTheTimelineThatItLed(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "true"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -293,6 +298,7 @@ func TestFollowerWithOverwrittenWALIsRefused(t *testing.T) {
 
 // A power cut has lost the mark of a segment that is not archived, and the server is then replaced by a copy.
 func TestCopyKeepsASegmentWithoutItsMark(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -308,6 +314,7 @@ func TestCopyKeepsASegmentWithoutItsMark(t *testing.T) {
 }
 
 func TestFollowerThatAlwaysArchivesKeepsItsBacklog(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"archive_mode": "always"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -383,6 +390,7 @@ func TestClone(t *testing.T) {
 
 // The new follower's replay waits for an hour, and a backup tool reads its files through their group.
 func TestCloneDelayedFollowerWithGroupAccess(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -430,6 +438,7 @@ func TestCopiesLeaveHalfOfTheSpareSpace(t *testing.T) {
 // The leader is lost while its archive is behind. The new leader's restore_command is faked to find
 // a history file for timeline 4.
 func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{
 		"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "test -d ../archive && cp %p ../archive/%f",
@@ -494,6 +503,7 @@ func TestTwoTestsOfTheLockDoNotSeeEachOther(t *testing.T) {
 }
 
 func TestFailedRejoinOfAPrimaryIsRemembered(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgproc"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // newRejoinInShell returns a rejoin whose programs inherit this process's variables, as they do outside the tests.
@@ -22,6 +23,7 @@ func (s *testServer) newRejoinInShell() *Rejoin {
 }
 
 func TestRunningServerKeepsItsEnvironment(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	first := s.newRejoin()
 	first.Env = []string{"ONLY_THE_SERVER=1", "BOTH=server", "PGPASSWORD=old"}
@@ -46,6 +48,7 @@ func TestRunningServerKeepsItsEnvironment(t *testing.T) {
 }
 
 func TestServerGetsTheVariablesThatItsLoginNeeds(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	must(t, s.leader.WriteFile("services", []byte("[rewind]\nuser=postgres\n")))
 	r := s.newRejoinInShell()
@@ -63,6 +66,7 @@ func TestServerGetsTheVariablesThatItsLoginNeeds(t *testing.T) {
 }
 
 func TestCheckKeepsPort(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	r := s.newRejoin()
 	r.Env = []string{"PGPORT=1"}
@@ -75,6 +79,7 @@ func TestCheckKeepsPort(t *testing.T) {
 }
 
 func TestStartGivesTheServerNoNewPassword(t *testing.T) {
+	pgtest.Long(t)
 	for _, own := range []string{"OTHER=1", "PGPASSWORD=server"} {
 		s := newTestServer(t, pgcluster.Options{})
 		r := s.newRejoinInShell()
@@ -120,6 +125,7 @@ func TestCheckKeepsName(t *testing.T) {
 }
 
 func TestArchiveCommandRunsOnlyAsForTheServer(t *testing.T) {
+	pgtest.Long(t)
 	t.Setenv("ONLY_OURS", "1")
 	s := newTestServer(t, pgcluster.Options{})
 	for _, c := range []struct {

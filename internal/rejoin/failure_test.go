@@ -185,6 +185,7 @@ func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
 }
 
 func TestRejoinLeavesServerThatSomeoneStarts(t *testing.T) {
+	pgtest.Long(t)
 	// The server starts when the rejoin has stopped it, and runs this program.
 	for _, program := range []string{"pg_controldata", "pg_basebackup"} {
 		t.Run(program, func(t *testing.T) {
@@ -220,6 +221,7 @@ func TestRejoinLeavesServerThatSomeoneStarts(t *testing.T) {
 }
 
 func TestRejoinEndsWhereItMayNotGoOn(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	s := newTestServer(t, pgcluster.Options{})
 	s.start()
@@ -254,6 +256,7 @@ func TestRejoinEndsWhereItMayNotGoOn(t *testing.T) {
 // A follower must not replay WAL that it received from the former leader and that the new leader
 // never had.
 func TestRejoinRemovesDivergedWAL(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{Followers: 2})
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own')")
 	s.start()

@@ -7,10 +7,12 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // From another container, a running server shows only as a lock file with a foreign process ID, and open files.
 func TestServerInAnotherContainerIsLeftAlone(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	s := newTestServer(t, pgcluster.Options{})
 	r := s.newRejoin()

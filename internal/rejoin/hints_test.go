@@ -12,11 +12,13 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 const hasOtherOutcome = "may have another outcome"
 
 func TestRejoinKeepsNoHintOfALostOutcome(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	const change = "BEGIN; DELETE FROM items; "
 	for name, c := range map[string]struct{ before, lost, how string }{
@@ -60,6 +62,7 @@ func TestRejoinKeepsNoHintOfALostOutcome(t *testing.T) {
 
 // The promoted server takes a transaction for aborted that the leader commits. Its first checkpoint writes that hint.
 func TestRejoinKeepsNoHintOfAMistakenPromotion(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for before, how := range map[string]string{"BEGIN; INSERT INTO items VALUES (1)": hasOtherOutcome, "INSERT INTO items VALUES (1); BEGIN": `how="pg_rewind`} {
 		u := newUnattended(t, 1, map[string]string{"autovacuum": "off"})
@@ -85,6 +88,7 @@ func TestRejoinKeepsNoHintOfAMistakenPromotion(t *testing.T) {
 }
 
 func TestRejoinKeepsNoHintOfALeaderBeforeItsFirstCheckpoint(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 2, map[string]string{"max_prepared_transactions": "1", "autovacuum": "off", "checkpoint_timeout": "1h"})
 	first, old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
@@ -114,6 +118,7 @@ func TestRejoinKeepsNoHintOfALeaderBeforeItsFirstCheckpoint(t *testing.T) {
 
 // Only a primary heeds the mark on an index entry. In the control, the promoted server deletes nothing.
 func TestRejoinKeepsNoDeadIndexEntry(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	const lookUp = "SELECT count(*) FROM jobs WHERE id = 42"
 	for lost, how := range map[string]string{"DELETE FROM jobs WHERE id = 42": "may then hide rows", "INSERT INTO orders VALUES ('lost')": `how="pg_rewind`} {
@@ -137,6 +142,7 @@ func TestRejoinKeepsNoDeadIndexEntry(t *testing.T) {
 
 // The follower's minimum recovery point stays before the promotion, so it needs no rewind.
 func TestFollowerOfAMistakenPromotionIsCopied(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 2, map[string]string{"autovacuum": "off", "checkpoint_timeout": "1h"})
 	leader, promoted, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
@@ -160,6 +166,7 @@ func TestFollowerOfAMistakenPromotionIsCopied(t *testing.T) {
 }
 
 func TestLeaderWithoutPageImagesIsCopied(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

@@ -8,9 +8,11 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestPrimaryConninfoWorksWithTheServersVariables(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{HBA: []string{"host all all all scram-sha-256", "host replication all all scram-sha-256"}})
 	query(t, s.leader, "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'")
 	must(t, s.leader.WriteFile("pgpass", []byte("*:*:*:postgres:"+pgcluster.Password+"\n")))

@@ -10,9 +10,11 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestKeptDataDirFreesTheLocationsOfItsTablespaces(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -52,6 +54,7 @@ func TestMovedTablespaceLeavesTheTablespaceMap(t *testing.T) {
 }
 
 func TestKeptDataDirIsRemovedOnlyIfThatMakesRoom(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -111,6 +114,7 @@ func TestAgentDeletesDataOnlyIfSpaceIsShortAndAnotherFollowerStreams(t *testing.
 
 // The message must not suggest that nothing is left to save.
 func TestServerThatNeedsNoRewindIsReportedUnchanged(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -125,6 +129,7 @@ func TestServerThatNeedsNoRewindIsReportedUnchanged(t *testing.T) {
 }
 
 func TestRequestedCopyRemovesNoEarlierDataDir(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

@@ -12,11 +12,13 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // The former leader has created a file, but has not flushed the WAL that reserves its number. In the control,
 // an earlier record has reserved it, so the new leader will not use it.
 func TestRejoinRemovesAFileThatNoWALMentions(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for offset, rewound := range map[int]bool{0: true, -1: false} {
 		u := newUnattended(t, 1, nil)
@@ -39,6 +41,7 @@ func TestRejoinRemovesAFileThatNoWALMentions(t *testing.T) {
 
 // pg_rewind keeps the blocks that the former leader's WAL does not mention, if the leader has a file of that name.
 func TestRewindReplacesAFileWhoseNumberTheLeaderHasReused(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, variation := range []string{"crashed", "later checkpoint", "archived branch point", "started as a follower"} {
 		t.Run(variation, func(t *testing.T) {
@@ -72,6 +75,7 @@ func TestRewindReplacesAFileWhoseNumberTheLeaderHasReused(t *testing.T) {
 // The copy's files have old numbers, and no record mentions their blocks. A follower that has only received the
 // command makes the copy in the rejoin's crash recovery.
 func TestRewindReplacesALostCopyWhoseOIDTheLeaderHasReused(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, isFollower := range []bool{false, true} {
 		u := newUnattended(t, 2, map[string]string{"autovacuum": "off"})

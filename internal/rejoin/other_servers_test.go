@@ -9,9 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestCopyOfADataDirLeavesTheRunningServersTablespace(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	n, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // readRecipe returns the commands in docs/disaster-recovery.md that begin with the given word.
@@ -21,6 +22,7 @@ func readRecipe(t *testing.T, word string) string {
 }
 
 func TestRecipeKeepsTheDataOfOneServer(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 3, nil)
 	nodes := u.cluster.Nodes()

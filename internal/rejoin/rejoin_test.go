@@ -148,6 +148,7 @@ func tryQuery(n *pgcluster.Node, sql string) string {
 // directory. The server keeps its name, address and settings through a rewind and through a base
 // backup.
 func TestRejoinKeepsLocalConfiguration(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	s.start()
 	// Make the server a synchronous standby, so that commits hang unless it keeps its name.
@@ -204,6 +205,7 @@ func (s *testServer) moveConfiguration() {
 // An idle leader may not have started the segment after the divergence point. Rejoin must not
 // mistake that segment for a removed one.
 func TestRejoinIdleLeader(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_recycle": "off"}})
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own')")
 	s.start()

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // newConfiguredServer returns a directory with only configuration files, which is enough for postgres -C.
@@ -32,6 +34,7 @@ func newConfiguredServer(t *testing.T, u *unattended, files map[string]string, o
 }
 
 func TestReadSettingAgreesWithPostgreSQL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 0, nil)
 	h := newConfiguredServer(t, u, nil)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // promoteWithoutCheckpoint returns the second leader and its follower.
@@ -31,6 +32,7 @@ func (u *unattended) promoteWithoutCheckpoint() (n, next *pgcluster.Node) {
 
 // The second leader crashes before its first checkpoint, and follows the third from the archive.
 func TestFormerLeaderThatSkipsItsOwnWAL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ diverges, atBoundary, spans, replaced, stays bool }{
 		"within a segment":                    {diverges: true},
@@ -139,6 +141,7 @@ func TestShutdownCheckpointRulesOutSkippedWAL(t *testing.T) {
 
 // The rejoin ends just before its crash recovery, without a chance to undo anything.
 func TestKilledRejoinLeavesNoWayToSkipWALUnnoticed(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, record := range []string{`{"no_checkpoint_on":2}`, ""} {
 		u := newUnattended(t, 2, map[string]string{"checkpoint_timeout": "1h", "autovacuum": "off"})

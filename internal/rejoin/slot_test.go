@@ -14,6 +14,7 @@ import (
 )
 
 func TestLeaderDoesNotRetainTheWALThatACopyHasReceived(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	for _, slot := range []string{"own", ""} {
 		s.appendLines("postgresql.auto.conf", "primary_slot_name = '"+slot+"'")
@@ -73,6 +74,7 @@ func TestSlotThatIsDroppedBeforeTheServerStreamsIsRecreated(t *testing.T) {
 }
 
 func TestFollowerIsNotStoppedIfTheLeaderHasNoFreeSlot(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	r := s.newRejoin()
 	must(t, r.Follow(soon(t), ""))
@@ -91,6 +93,7 @@ func TestFollowerIsNotStoppedIfTheLeaderHasNoFreeSlot(t *testing.T) {
 }
 
 func TestAnotherFollowersProgressInTheSlotDoesNotCount(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{Followers: 2})
 	taken := query(t, s.third, "SHOW primary_slot_name")
 	pgtest.Eventually(t, "the other follower uses the slot", func() bool {
@@ -109,6 +112,7 @@ func TestAnotherFollowersProgressInTheSlotDoesNotCount(t *testing.T) {
 }
 
 func TestInterruptedQueryLeavesNoUnusedSlot(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	r := s.newRejoin()
 	r.Slot = "unused"
@@ -128,6 +132,7 @@ func TestInterruptedQueryLeavesNoUnusedSlot(t *testing.T) {
 }
 
 func TestLeadersOwnSlotNameGivesAWarning(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	s := newTestServer(t, pgcluster.Options{})
 	leaders := query(t, s.leader, "SHOW primary_slot_name")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestOnlyAServerThatComesFurtherIsWaitedFor(t *testing.T) {
@@ -39,6 +40,7 @@ func TestOnlyAServerThatComesFurtherIsWaitedFor(t *testing.T) {
 }
 
 func TestBaseBackupCountsAsUnstartedUntilItsRecoveryBegins(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{})
 	r := s.newRejoin()
 	if err := r.Clone(soon(t), CloneOptions{Replace: true, Options: "-c hba_file=/dev/null"}); err == nil || !IsUnstartedBackup(r.Data) {

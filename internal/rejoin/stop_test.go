@@ -6,10 +6,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // PostgreSQL waits 5 s for a suspended process in an immediate shutdown, and forever in a fast one.
 func TestStopDoesNotWaitForAHungWALReceiver(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

@@ -6,10 +6,12 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // A server that rejoins a leader that requires TLS still verifies the leader's certificate.
 func TestRejoinOverTLS(t *testing.T) {
+	pgtest.Long(t)
 	s := newTestServer(t, pgcluster.Options{TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"}})
 	s.start()
 	for _, lost := range []func(){func() {}, func() { must(t, s.stop("fast")); must(t, os.RemoveAll(s.path("pg_wal"))) }} {

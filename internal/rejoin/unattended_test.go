@@ -144,6 +144,7 @@ func TestRejoinFormerLeader(t *testing.T) {
 
 // The server would replay such WAL if the leader's segment were unavailable for a moment.
 func TestRewindLeavesNoDiscardedWAL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -173,6 +174,7 @@ func TestRewindLeavesNoDiscardedWAL(t *testing.T) {
 
 // The leader's next timeline gets the same number, and the server would take its own segment for that timeline's.
 func TestRewindLeavesNoSegmentOfADiscardedTimeline(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, promoted := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -241,6 +243,7 @@ func TestRecoverLostRow(t *testing.T) {
 // A follower that is two timelines behind needs no rewind. A server that chose the same timeline as
 // the leader cannot be rewound, and its data directory is kept.
 func TestRejoinAcrossTimelines(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 2, map[string]string{"wal_keep_size": "256MB"})
 	first, leader, behind := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
@@ -275,6 +278,7 @@ func TestRejoinAcrossTimelines(t *testing.T) {
 // A rejoin ends by itself if the leader stops answering. The server then starts with its previous
 // options, although its postmaster.pid names another process.
 func TestRejoinLosesLeader(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -318,6 +322,7 @@ func TestRejoinLosesLeader(t *testing.T) {
 // A leader that ran out of space in the middle of a record has not diverged, but has WAL after the
 // branch point.
 func TestRejoinDiscardsIncompleteRecord(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -331,6 +336,7 @@ func TestRejoinDiscardsIncompleteRecord(t *testing.T) {
 
 // The follower has restored a segment that ends inside a record or with a switch, and would restore it again.
 func TestRejoinPassesTheFormerLeadersLastSegmentInTheArchive(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for name, last := range map[string]string{"incomplete record": "pg_logical_emit_message(true, '', repeat('x', 17000000))", "switch": "pg_switch_wal()"} {
 		t.Run(name, func(t *testing.T) {
@@ -362,6 +368,7 @@ func TestRejoinPassesTheFormerLeadersLastSegmentInTheArchive(t *testing.T) {
 // The leader is two timelines ahead, and lacks the history file of the first, as after a base backup. In the
 // control, no record goes beyond the branch segment.
 func TestRejoinStartsTheNextTimelineAsPostgreSQLDid(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for size, started := range map[string]bool{"17000000": true, "100000": false} {
 		u := newUnattended(t, 2, map[string]string{"restore_command": "false", "archive_mode": "always"})
@@ -401,6 +408,7 @@ func TestRejoinStartsTheNextTimelineAsPostgreSQLDid(t *testing.T) {
 
 // One server's history names timeline 2 as its parent, although its recovery ended before that began.
 func TestRejoinAfterARecoveryThatDidNotReachItsTargetTimeline(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	t.Run("of the leader", func(t *testing.T) { testRejoinAfterShortRecovery(t, true) })
 	t.Run("of the server", func(t *testing.T) { testRejoinAfterShortRecovery(t, false) })
@@ -438,6 +446,7 @@ func testRejoinAfterShortRecovery(t *testing.T, recoveredLeads bool) {
 
 // From PostgreSQL 16 on, a follower's slot can have decoded that WAL.
 func TestLogicalSlotsAreRemovedWithDivergedWAL(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, diverged := range []bool{true, false} {
 		u := newUnattended(t, 2, map[string]string{"wal_level": "logical"})
@@ -469,6 +478,7 @@ func TestLogicalSlotsAreRemovedWithDivergedWAL(t *testing.T) {
 
 // Its files may have changes that its WAL lacks, and pg_rewind would keep them.
 func TestServerBeforeTheEndOfItsBackupIsNotRewound(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 2, nil)
 	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
@@ -508,6 +518,7 @@ func TestHistoryIsCutWhereTheNextFileContinued(t *testing.T) {
 
 // The follower's replay has removed the transaction's file, although its minimum recovery point has not moved.
 func TestRejoinRestoresAPreparedTransaction(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, finish := range []string{"COMMIT", "ROLLBACK"} {
 		u := newUnattended(t, 2, map[string]string{"max_prepared_transactions": "2", "bgwriter_lru_maxpages": "0"})
@@ -534,6 +545,7 @@ func TestRejoinRestoresAPreparedTransaction(t *testing.T) {
 }
 
 func TestRejoinRemovesTheInitForkOfALostTable(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 2, map[string]string{"bgwriter_lru_maxpages": "0"})
 	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
@@ -557,6 +569,7 @@ func (u *unattended) awaitReceipt(n, leader *pgcluster.Node) {
 }
 
 func TestSourceCheckNeedsThePrivilegeToFlush(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]

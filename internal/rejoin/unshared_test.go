@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestArchiveThatOnlyTheServerSees(t *testing.T) {
@@ -62,6 +63,7 @@ func TestDirectoryThatDiffersForTheServer(t *testing.T) {
 }
 
 func TestServerWithAnotherDirectoryIsLeftAlone(t *testing.T) {
+	pgtest.Long(t)
 	s, root := newTestServer(t, pgcluster.Options{}), t.TempDir()
 	r := s.newRejoin()
 	h := mustValue(r.findDataDir())
@@ -79,6 +81,7 @@ func TestServerWithAnotherDirectoryIsLeftAlone(t *testing.T) {
 }
 
 func TestServerIsNotStartedWithoutItsArchive(t *testing.T) {
+	pgtest.Long(t)
 	s, root := newTestServer(t, pgcluster.Options{}), t.TempDir()
 	const command = "cp %p /archive/%f"
 	s.appendLines("postgresql.auto.conf", "archive_mode = on", "archive_command = '"+command+"'")

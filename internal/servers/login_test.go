@@ -40,6 +40,7 @@ func outcome(err error, encrypted bool) string {
 // TestLoginMatchesPgconn checks that Open has the same outcome as pgconn for every TLS mode,
 // connection type and authentication method.
 func TestLoginMatchesPgconn(t *testing.T) {
+	pgtest.Long(t)
 	a, own := configureAuth(t)
 	dir := t.TempDir()
 	file := func(name string, content []byte) string {

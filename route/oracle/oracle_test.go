@@ -23,6 +23,14 @@ var (
 	count = flag.Int("each", 20_000, "number of statements that each test generates")
 )
 
+// statementsPerTest returns the value of -each, or a tenth of it under -short.
+func statementsPerTest() int {
+	if testing.Short() {
+		return *count / 10
+	}
+	return *count
+}
+
 // tally counts the outcomes of the checked texts.
 type tally struct {
 	mu      sync.Mutex
@@ -191,7 +199,7 @@ func TestGenerated(t *testing.T) {
 		}
 	})
 	y.report(t, 0.97)
-	if y.valid*2 < y.texts || y.valid < 5000 {
+	if y.valid*2 < y.texts || y.valid < statementsPerTest()/4 {
 		t.Errorf("%d of %d texts are valid", y.valid, y.texts)
 	}
 }
@@ -219,7 +227,7 @@ func TestMutated(t *testing.T) {
 	y.report(t, 0.85)
 }
 
-// runRandomized calls f as many times as -each says, from several goroutines with separate random sources.
+// runRandomized calls f statementsPerTest times, from several goroutines with separate random sources.
 func runRandomized(t *testing.T, f func(r *rand.Rand)) {
 	start := *seed
 	if start == 0 {
@@ -231,7 +239,7 @@ func runRandomized(t *testing.T, f func(r *rand.Rand)) {
 	for source := range uint64(sources) {
 		workers.Go(func() { // ends after its share of the calls; the test waits for it
 			r := rand.New(rand.NewPCG(start, source))
-			for range *count / sources {
+			for range statementsPerTest() / sources {
 				if t.Failed() {
 					return
 				}

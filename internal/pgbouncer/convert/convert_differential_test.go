@@ -33,7 +33,7 @@ var otherConverter = flag.String("converter", "", "another lsnproxy binary whose
 // TestConvertAdmitsSameClients compares PgBouncer with the converted configuration.
 func TestConvertAdmitsSameClients(t *testing.T) {
 	t.Parallel()
-	compareConversions(t, 0, 16)
+	compareConversions(t, 0, pgtest.Size(3, 16))
 }
 
 // bouncerFixture is a cluster for generated configurations. The password of NAME is NAME-pw.

@@ -16,6 +16,7 @@ import (
 // TestServerIsLikeItself runs each scene twice on the same server. Any difference is nondeterminism
 // that would be wrongly attributed to the proxy.
 func TestServerIsLikeItself(t *testing.T) {
+	pgtest.Long(t)
 	c := pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings})
 	leader := c.Nodes()[0]
 	for seed := range uint64(16) {

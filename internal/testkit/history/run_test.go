@@ -115,6 +115,7 @@ func TestNaiveSplitterIsCaught(t *testing.T) {
 // TestSplitterOverTheLeaderIsClean checks that the test splitter causes no faults by itself, so
 // that the faults in TestNaiveSplitterIsCaught come from replication lag.
 func TestSplitterOverTheLeaderIsClean(t *testing.T) {
+	pgtest.Long(t)
 	leader := singleServer.Addr()
 	r := mustRun(t, Options{Addresses: []string{startSplitter(t, leader, leader)}, Pairs: 20})
 	wantNoErrors(t, r)
@@ -190,6 +191,7 @@ func TestEverySessionEndIsRecorded(t *testing.T) {
 // TestLostConnections checks that terminated sessions are counted and replaced, and that writes of
 // unknown outcome cause no violations.
 func TestLostConnections(t *testing.T) {
+	pgtest.Long(t)
 	ended := false
 	r := mustRun(t, Options{
 		Addresses: []string{singleServer.Addr()},
@@ -284,6 +286,7 @@ func TestTwoLeadersAreCaught(t *testing.T) {
 // them, and that a failed write does not count as written. An error listed in Options.EndsSession
 // must start a new session.
 func TestRefusedStatements(t *testing.T) {
+	pgtest.Long(t)
 	const lockNotAvailable = "55P03"
 	o := Options{
 		Addresses: []string{singleServer.Addr()},

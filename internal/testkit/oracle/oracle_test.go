@@ -77,7 +77,7 @@ func mustRun(t *testing.T, o Options) *Report {
 // checkFreshness runs the oracle on a new cluster, and fails the test if a read was wrong or the run proved too little.
 func checkFreshness(t *testing.T, seed uint64, rounds int) {
 	o := startProxy(t)
-	o.Seed, o.Databases, o.Rounds = seed, databases, rounds
+	o.Seed, o.Databases, o.Rounds = seed, pgtest.Size(2, databases), rounds
 	report := mustRun(t, o)
 	for _, d := range report.Differences {
 		t.Errorf("-oracle.seed %d -oracle.rounds %d:\n%s\n\n%s", seed, rounds, d, d.Script)
@@ -97,7 +97,7 @@ func checkFreshness(t *testing.T, seed uint64, rounds int) {
 
 func TestOracle(t *testing.T) {
 	t.Parallel()
-	checkFreshness(t, *seedFlag, *roundsFlag)
+	checkFreshness(t, *seedFlag, pgtest.Size(2, *roundsFlag))
 }
 
 // TestOracleFindsStaleReads is the control: at level eventual the proxy reads from followers that lack the changes.
