@@ -57,6 +57,11 @@ func startSite(t *testing.T, mode failover.Mode) *site {
 	return startSiteWithTimeout(t, mode, testTimeout)
 }
 
+// startSteadySite is for tests whose leader never fails. With testTimeout, a busy machine can cause a failover.
+func startSteadySite(t *testing.T) *site {
+	return startSiteWithTimeout(t, failover.Promote, time.Minute)
+}
+
 func startSiteWithTimeout(t *testing.T, mode failover.Mode, timeout time.Duration) *site {
 	t.Parallel()
 	s := &site{t: t, log: slog.New(slog.NewTextHandler(t.Output(), nil))}
@@ -187,6 +192,7 @@ func TestPartitionedLeaderIsFencedAndRejoins(t *testing.T) {
 }
 
 func TestLeaderSurvivesWithoutProxies(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Promote)
 	a := s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -202,6 +208,7 @@ func TestLeaderSurvivesWithoutProxies(t *testing.T) {
 }
 
 func TestLeaderSurvivesWithAnAgentThatReachesNoProxy(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Promote)
 	a := s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -221,6 +228,7 @@ func TestLeaderSurvivesWithAnAgentThatReachesNoProxy(t *testing.T) {
 }
 
 func TestAgentThatHasNoWayToGetALeaseDoesNotFence(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Promote)
 	a := s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -276,7 +284,7 @@ func TestCrashedLeaderRestartsAsFollower(t *testing.T) {
 }
 
 func TestAgentWithWrongNodeLeavesServerAlone(t *testing.T) {
-	s := startSite(t, failover.Promote)
+	s := startSteadySite(t)
 	s.startAgent(0, 1) // the coordinator orders a fence, because node 1 is not the leader
 	s.awaitConcern("check agent.node")
 	if isProcessSuspended(readServerState(s.nodes[0].DataDir()).pid) {
@@ -286,6 +294,7 @@ func TestAgentWithWrongNodeLeavesServerAlone(t *testing.T) {
 
 // A follower that is a copy of the leader's host has the leader's guard and proof.
 func TestAgentOnACopyOfTheLeadersHostLeavesItAlone(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Promote)
 	original := s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -305,6 +314,7 @@ func TestAgentOnACopyOfTheLeadersHostLeavesItAlone(t *testing.T) {
 }
 
 func TestAgentDoesNothingInObserveMode(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Observe)
 	leader, follower := s.startAgent(0, 0), s.startAgent(1, 1)
 	must(t, s.nodes[1].Kill())
@@ -318,6 +328,7 @@ func TestAgentDoesNothingInObserveMode(t *testing.T) {
 }
 
 func TestLeaderRestartsAsLeaderInMaintenanceWindow(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Promote)
 	a := s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -373,6 +384,7 @@ func TestFollowerPromotedByHandIsStoppedAndKeepsItsCommits(t *testing.T) {
 
 // The timeout is long, so that the result does not depend on how fast the server starts.
 func TestCrashedLeaderResumesItsTimeline(t *testing.T) {
+	pgtest.Long(t)
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -398,6 +410,7 @@ func (s *site) crashBackend() (samePostmaster bool) {
 
 // With the guard, the recovery after a backend's crash begins with restore_command.
 func TestLeaderResumesWithBrokenRestoreCommand(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	for _, command := range []string{"sleep 100", "missing-program"} {
 		t.Run(command, func(t *testing.T) {
@@ -414,6 +427,7 @@ func TestLeaderResumesWithBrokenRestoreCommand(t *testing.T) {
 
 // A running postmaster ignores invalid configuration files, but a new one would not start.
 func TestLeaderResumesUnderItsPostmaster(t *testing.T) {
+	pgtest.Long(t)
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -427,6 +441,7 @@ func TestLeaderResumesUnderItsPostmaster(t *testing.T) {
 
 // The archive's copy of the leader's current segment lacks the last commit, and differs in its last byte.
 func TestLeaderKeepsItsWALBesideAForeignSegment(t *testing.T) {
+	pgtest.Long(t)
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	n := s.nodes[0]
 	conn, err := s.connectDirectly(t.Context(), 0)
@@ -455,6 +470,7 @@ func TestLeaderKeepsItsWALBesideAForeignSegment(t *testing.T) {
 }
 
 func TestGuardReturnsIfTheLeaderDoesNotStart(t *testing.T) {
+	pgtest.Long(t)
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -468,7 +484,7 @@ func TestGuardReturnsIfTheLeaderDoesNotStart(t *testing.T) {
 
 // An archive_command may need variables that only the server's service sets.
 func TestRestartedServerKeepsItsEnvironment(t *testing.T) {
-	s := startSite(t, failover.Promote)
+	s := startSteadySite(t)
 	n, variable := s.nodes[1], "ARCHIVE_BUCKET=backups"
 	must(t, n.Stop(pgcluster.Fast))
 	start := n.Command(s.cluster.Program("pg_ctl"), "restart", "-w", "-D", n.DataDir(), "-l", n.DataDir()+".log")
@@ -485,6 +501,7 @@ func TestRestartedServerKeepsItsEnvironment(t *testing.T) {
 }
 
 func TestSwitchoverShutsTheLeaderDown(t *testing.T) {
+	pgtest.Long(t)
 	s := startSite(t, failover.Promote)
 	s.startAgent(0, 0)
 	s.awaitGuard(0)
@@ -502,7 +519,7 @@ func TestSwitchoverShutsTheLeaderDown(t *testing.T) {
 }
 
 func TestServerThatIsOverwrittenIsNotStarted(t *testing.T) {
-	s := startSite(t, failover.Promote)
+	s := startSteadySite(t)
 	s.startAgent(1, 1)
 	data := s.nodes[1].DataDir()
 	eventually(t, "the agent has verified its server", func() bool { return s.runner.Status().Nodes[1].CanShutDown })
@@ -535,7 +552,7 @@ func TestServerThatHasStoppedLeadingIsResumed(t *testing.T) {
 }
 
 func TestLeftoverRecoveryTargetOfALeaderIsCancelled(t *testing.T) {
-	s := startSite(t, failover.Promote)
+	s := startSteadySite(t)
 	eventually(t, "the leader has a target", func() bool { return s.succeeds(0, "ALTER SYSTEM SET recovery_target_name = 'old'") })
 	s.startAgent(0, 0)
 	eventually(t, "the target is gone", func() bool {
@@ -544,7 +561,7 @@ func TestLeftoverRecoveryTargetOfALeaderIsCancelled(t *testing.T) {
 }
 
 func TestLeftoverSignalFilesOfALeaderAreRemoved(t *testing.T) {
-	s := startSite(t, failover.Promote)
+	s := startSteadySite(t)
 	data := s.nodes[0].DataDir()
 	must(t, os.WriteFile(filepath.Join(data, recoverySignalFile), nil, 0o600))
 	s.startAgent(0, 0)

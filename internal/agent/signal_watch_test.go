@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/election"
-	"github.com/lsnproxy/lsnproxy/failover"
 )
 
 func TestSignalWatch(t *testing.T) {
@@ -39,7 +38,7 @@ func TestSignalWatch(t *testing.T) {
 
 // TestLeaderRestartsAsLeaderInMaintenanceWindow is the control.
 func TestOperatorsStandbySignalStays(t *testing.T) {
-	s := startSite(t, failover.Promote)
+	s := startSteadySite(t)
 	a, data := s.startAgent(0, 0), s.nodes[0].DataDir()
 	s.awaitGuard(0)
 	polls := a.answered.Load()
@@ -63,7 +62,7 @@ func TestLeaderThatShouldFollowDoesNotResume(t *testing.T) {
 }
 
 func TestFollowersStandbySignalIsPutBack(t *testing.T) {
-	s := startSite(t, failover.Promote)
+	s := startSteadySite(t)
 	s.startAgent(1, 1)
 	data := s.nodes[1].DataDir()
 	must(t, os.Remove(filepath.Join(data, guardFile)))
