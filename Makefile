@@ -5,12 +5,13 @@
 # make image     build the container image lsnproxy
 # make clean     remove bin
 # make demo      start a local cluster with the proxy in front of it; takes ARGS
-# make test      run all tests against real servers, those of concurrent code with the race detector;
-#                includes the psql, pgbench and Go clients of make compat, and a short
+# make test      run the tests with -short against real servers, those of concurrent code with the race
+#                detector; includes the psql, pgbench and Go clients of make compat, and a short
 #                scripts/pgbench-matrix.sh
+# make test-long run make test without -short: with the tests that call pgtest.Long, and at full size
 # make race      run the tests of all packages with the race detector
 # make lint      check formatting, vet, staticcheck, go.mod files, the exported API and leftovers
-# make torture   run make fuzz, make race and the long TestTorture tests (build tag torture)
+# make torture   run make fuzz, make test-long, make race and the TestTorture tests (build tag torture)
 # make fuzz      fuzz every decoder and the session, for FUZZTIME (1m) each
 # make regress   run PostgreSQL's regression suite directly and through the proxy; takes ARGS, such as --secure
 # make bench     compare lsnproxy, PgBouncer and direct connections; takes ARGS, such as -workload web
@@ -29,7 +30,7 @@
 #
 # ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-session test-plain test-raced test-concurrency test-simulations test-nested test-clients race lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
+.PHONY: build install packages image clean demo test test-long test-session test-plain test-raced test-concurrency test-simulations test-nested test-clients race lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
@@ -85,7 +86,8 @@ demo: build
 # overrides TEST to record each test's duration. The timeout allows for a slow machine, because
 # pgtest.Deadline ends a test that hangs.
 TEST := go test
-TESTFLAGS := -vet=off -p 1 -timeout 35m
+SHORT := -short
+TESTFLAGS := $(SHORT) -exec $(CURDIR)/scripts/own-session.sh -vet=off -p 2 -timeout 35m
 test race: export GORACE := atexit_sleep_ms=100
 test:
 	scripts/install.sh gcc postgres pgbouncer
@@ -93,15 +95,18 @@ test:
 	go list -test -export ./session $(PLAIN) >/dev/null
 	$(MAKE) -k -j3 test-session test-raced test-plain test-concurrency test-clients test-nested test-simulations
 
+test-long:
+	$(MAKE) test SHORT=
+
 # With the race detector everywhere, two cores are so busy that tests with timeouts fail. So make test
 # leaves it out for the PLAIN packages and session, except for the tests in which event loops and
 # goroutines interact most.
 PLAIN := ./cmd/lsnproxy . ./bench/... ./internal/auth ./internal/config ./internal/pgbouncer/... ./internal/rejoin ./internal/testkit/oracle ./internal/wal ./pgcluster/... ./route/...
 RACED = $(filter-out $(shell go list ./session $(PLAIN)),$(shell go list ./...))
-CONCURRENCY := ^Test(Guarantees|RandomSessionsAcross|HandOver|Cancel|Shortcut|Drain|Pause|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart)
+CONCURRENCY := ^Test(ReadYourWritesWithReplay|HandOver|Cancel|Shortcut|Drain|Pause|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart)
 
 test-session:
-	$(TEST) $(TESTFLAGS) -skip '$(CONCURRENCY)' ./session
+	$(TEST) $(TESTFLAGS) -parallel 3 -skip '$(CONCURRENCY)' ./session
 
 test-plain:
 	$(TEST) $(TESTFLAGS) $(PLAIN)
@@ -122,18 +127,17 @@ race:
 SIMULATIONS := ^Test((Lease)?Simulation|(Sync|Choice)?Plan(Holds|FindsBugs)|Linear$$|SettledEffects)
 ALLOCATIONS := ^Test(Steady|ClientCannotFillMemory|SharedStatementsCountOnce|SearchPathDoesNotCopy|BindsOfLongStatement|LongParseOfNameInUse)
 test-simulations:
-	GOGC=400 nice $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)' ./election ./failover ./lagwatch
-	go test -vet=off -run '$(ALLOCATIONS)' ./reactor
+	GOGC=400 $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)|$(ALLOCATIONS)' ./election ./failover ./lagwatch ./reactor
 
 test-nested:
-	for m in $(NESTED); do GOGC=400 nice go -C $$m test -vet=off -timeout 12m ./... || exit 1; done
+	for m in $(NESTED); do GOGC=400 go -C $$m test $(TESTFLAGS) ./... || exit 1; done
 
 # pgbench runs with fewer and with more clients than the default pool.size.
 test-clients:
 	$(MAKE) clients ARGS="-clients psql,pgbench,pgx,lib/pq"
 	bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 -- scripts/pgbench-matrix.sh 1 2 4 32
 
-torture: fuzz race
+torture: fuzz test-long race
 	go test -race -tags torture -run '^TestTorture' -p 1 -timeout 3h -v ./...
 	go -C route/oracle test -timeout 3h -v -seed 0 -each 5000000
 
