@@ -41,7 +41,8 @@ func TestSessionEndedByServer(t *testing.T) {
 			terminateBackends(t, sharedCluster(t), "ordered")
 		}},
 		{"idle in transaction", []string{"set idle_in_transaction_session_timeout = '50ms'", "begin; " + holdLeaderConn}, "", func(*testing.T) {}},
-		{"idle", []string{"listen ordered", "set idle_session_timeout = '50ms'"}, "", func(*testing.T) {}},
+		// The timeout also runs between the SET and the proxy's own query after it, which precedes ReadyForQuery.
+		{"idle", []string{"listen ordered", "set idle_session_timeout = '2s'"}, "", func(*testing.T) {}},
 		{"own", nil, "select pg_terminate_backend(pg_backend_pid())", func(*testing.T) {}},
 	} {
 		t.Run(x.name, func(t *testing.T) {

@@ -57,7 +57,7 @@ func startSite(t *testing.T, mode failover.Mode) *site {
 	return startSiteWithTimeout(t, mode, testTimeout)
 }
 
-// startSteadySite is for tests whose leader never fails. With testTimeout, a busy machine can cause a failover.
+// startSteadySite is for tests in which no server stops. With testTimeout, a busy machine can cause a failover.
 func startSteadySite(t *testing.T) *site {
 	return startSiteWithTimeout(t, failover.Promote, time.Minute)
 }
@@ -484,7 +484,7 @@ func TestGuardReturnsIfTheLeaderDoesNotStart(t *testing.T) {
 
 // An archive_command may need variables that only the server's service sets.
 func TestRestartedServerKeepsItsEnvironment(t *testing.T) {
-	s := startSteadySite(t)
+	s := startSite(t, failover.Promote)
 	n, variable := s.nodes[1], "ARCHIVE_BUCKET=backups"
 	must(t, n.Stop(pgcluster.Fast))
 	start := n.Command(s.cluster.Program("pg_ctl"), "restart", "-w", "-D", n.DataDir(), "-l", n.DataDir()+".log")
@@ -519,7 +519,7 @@ func TestSwitchoverShutsTheLeaderDown(t *testing.T) {
 }
 
 func TestServerThatIsOverwrittenIsNotStarted(t *testing.T) {
-	s := startSteadySite(t)
+	s := startSite(t, failover.Promote)
 	s.startAgent(1, 1)
 	data := s.nodes[1].DataDir()
 	eventually(t, "the agent has verified its server", func() bool { return s.runner.Status().Nodes[1].CanShutDown })
