@@ -12,6 +12,7 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/lsnproxy/lsnproxy/internal/ports"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // setOptions applies change to the options of the named proxies.
@@ -127,6 +128,7 @@ func TestRestartOfAll(t *testing.T) {
 // A voter that has lost its data directory has no vote until it is removed and added again.
 // Non-voting members get write leases like voters.
 func TestLostDirectory(t *testing.T) {
+	pgtest.Long(t)
 	g := newGroup(t, "a", "b", "c", "d")
 	g.setOptions(func(o *Options) { o.Voters = three }, "a", "b", "c", "d")
 	g.start("a", "b", "c", "d")

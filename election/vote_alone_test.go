@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestVoteAloneAfterARestartKeepsTheState(t *testing.T) {
@@ -41,6 +43,7 @@ func TestVoteAloneAfterARestartKeepsTheState(t *testing.T) {
 }
 
 func TestVoteAloneWithoutAVote(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	g := newGroup(t, three...)
 	g.setOptions(func(o *Options) { o.Voters = []string{"a"} }, three...)

@@ -87,6 +87,7 @@ func awaitCleanup(t *testing.T, tmp string) {
 // TestCallerCrashesWhileStarting kills the caller at many points of the start, including during
 // initdb, the copies and the server launches.
 func TestCallerCrashesWhileStarting(t *testing.T) {
+	pgtest.Long(t)
 	for after := time.Duration(0); after < 1200*time.Millisecond; after += 100 * time.Millisecond {
 		tmp := tempDir(t)
 		caller := startCaller(t, "temporary", tmp, false)

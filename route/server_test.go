@@ -25,6 +25,7 @@ import (
 // TestServers checks the catalog and the classes against a real leader and follower that have run
 // testdata/schema.sql.
 func TestServers(t *testing.T) {
+	pgtest.Long(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := connect(t, c.Leader()), connect(t, c.Followers()[0])
 	schema, err := os.ReadFile("testdata/schema.sql")
