@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // cancelTarget is a session whose statements are cancelled at random moments.
@@ -26,6 +27,7 @@ type cancelTarget struct {
 // share a few connections with each other and with sessions that are never cancelled. No session
 // may have more statements cancelled than it sent requests, and a long statement must be cancelled.
 func TestCancelStress(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size, s.loops = 3, 2 })
 	p.awaitFollowers(t, 2)

@@ -33,6 +33,7 @@ func TestCatalogLoadsFromFollower(t *testing.T) {
 // The catalog is reloaded after a transaction with DDL has ended. Before that, other sessions
 // cannot see the change.
 func TestCatalogReloadsAfterTransaction(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
@@ -58,6 +59,7 @@ func TestCatalogReloadsAfterTransaction(t *testing.T) {
 
 // A transaction that has locked a table does not block catalog loads.
 func TestCatalogLoadsWhileTableIsLocked(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // showVariable returns the value of the proxy variable lsnproxy.<name>.
@@ -30,6 +32,7 @@ func startSingleConnProxy(t *testing.T) *proxy {
 // TestPinsAndReleases creates server session state and removes it again. The session must be pinned
 // only in between, and other sessions must get a clean connection before and after.
 func TestPinsAndReleases(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	connectDirect(t, sharedCluster(t).Leader()) // checks that the leader is up
 	for name, c := range map[string]struct{ begin, pinned, end string }{

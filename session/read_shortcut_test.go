@@ -362,6 +362,7 @@ func TestShortcutToSlowClient(t *testing.T) {
 // TestShortcutRespectsLevels checks that, with a lagging follower, a read that has been taking the
 // shortcut misses only the writes that its level allows it to miss.
 func TestShortcutRespectsLevels(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	follower, past := c.Followers()[0], connectDirect(t, c.Leader())

@@ -62,6 +62,7 @@ func TestWeights(t *testing.T) {
 // TestFollowerSlowStart checks that a recovered follower gets its share of reads gradually, and that a
 // follower of weight 0 serves reads while the other is unusable.
 func TestFollowerSlowStart(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	slow := startProxy(t, c, func(s *settings) { s.watch.SlowStart = 10 * time.Minute })

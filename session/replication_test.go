@@ -31,6 +31,7 @@ func runClientProgram(t *testing.T, c *pgcluster.Cluster, p *proxy, name string,
 // TestReplicationConnections runs the programs that use the replication protocol,
 // and a follower, through the proxy.
 func TestReplicationConnections(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, err := pgcluster.Start(t.Context(), pgtest.Quick(pgcluster.Options{Followers: 1, Settings: map[string]string{"wal_level": "logical"}}))
 	if err != nil {

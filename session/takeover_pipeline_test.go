@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // encodeMessages returns the messages as a client sends them.
@@ -147,6 +149,7 @@ func splitStateInput(t testing.TB, state []byte) (input []byte, others map[strin
 // TestHandOverKeepsPipelinedInput checks that input which the old proxy has read and not processed
 // is executed exactly once, in order, with the same responses as on a direct connection.
 func TestHandOverKeepsPipelinedInput(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	cluster := sharedCluster(t)
 	for _, c := range pipelineCases(t) {

@@ -69,6 +69,7 @@ func readLargeObject(oid uint32) []turn {
 // follower replays late, and runs more requests. Each response must equal that of a direct connection,
 // and no other client may get the session's settings.
 func TestFollowerTxnMatchesLeader(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table changed as select 0 v; create table unchanged as select 7 v; create table written (v int);
 		create role boss superuser; create function changed() returns int language plpgsql as 'begin return (select v from changed); end';

@@ -112,6 +112,7 @@ func (c *syncCommitClient) consoleID() uint64 {
 
 // TestCancelledSyncCommit cancels commits that wait for a standby that does not exist.
 func TestCancelledSyncCommit(t *testing.T) {
+	pgtest.Long(t)
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{
 		"synchronous_commit": "local", "max_prepared_transactions": "5", "max_connections": "200",
