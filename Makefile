@@ -103,7 +103,7 @@ test-long:
 # goroutines interact most.
 PLAIN := ./cmd/lsnproxy . ./bench/... ./internal/auth ./internal/config ./internal/pgbouncer/... ./internal/rejoin ./internal/testkit/oracle ./internal/wal ./pgcluster/... ./route/...
 RACED = $(filter-out $(shell go list ./session $(PLAIN)),$(shell go list ./...))
-CONCURRENCY := ^Test(ReadYourWritesWithReplay|HandOver|Cancel|Shortcut|Drain|Pause|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart)
+CONCURRENCY := ^Test(ReadYourWritesWithReplay|HandOver|Cancel|Shortcut|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart)
 
 test-session:
 	$(TEST) $(TESTFLAGS) -parallel 3 -skip '$(CONCURRENCY)' ./session
