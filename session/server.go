@@ -198,7 +198,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.mu.byPID = make(map[uint32]*session)
 	s.mu.clientCounts = make(map[clientLimitKey]int)
 	s.mu.readPolicies = make(map[placement.Policy]*placement.Policy)
-	s.config.Store(&activeConfig{o})
+	s.config.Store(newActiveConfig(o))
 	s.sweepRequests = make(chan struct{}, 1)
 	s.mu.lastPID = randomSeed() // random, to avoid the IDs of clients handed over from another process
 	s.watchForReplacedServers()

@@ -1,11 +1,19 @@
 package session
 
-import "github.com/lsnproxy/lsnproxy/route"
+import (
+	"github.com/lsnproxy/lsnproxy/internal/wait"
+	"github.com/lsnproxy/lsnproxy/route"
+)
 
 // activeConfig is an immutable snapshot of the server's Options. Configure replaces it, and each
 // session switches to the new one between transactions.
 type activeConfig struct {
 	Options
+}
+
+func newActiveConfig(o Options) *activeConfig {
+	o.LeaderWait = min(o.LeaderWait, wait.Longest) // plans add it to instants
+	return &activeConfig{o}
 }
 
 // options returns the current configuration.
@@ -20,7 +28,7 @@ func (s *Server) Configure(o Options) {
 	// configure authentication first, so that no login combines a new Policy with old
 	// authentication rules
 	s.auth.Configure(o.loginConfig())
-	s.config.Store(&activeConfig{o})
+	s.config.Store(newActiveConfig(o))
 	s.stream.Enable(o.WALStream)
 	s.requestTimeoutCheck()
 }

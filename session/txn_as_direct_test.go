@@ -272,15 +272,25 @@ func TestServerTimeoutsEndDeferredTxn(t *testing.T) {
 	}
 }
 
-// A request can close a portal and then fail. A move must not open the portal again. The control is a portal whose Close the
-// server has skipped.
+// A request can close a portal and then fail. A move must not open the portal again. It must open one whose Close or CLOSE
+// has failed or was skipped.
 func TestPortalClosedBeforeError(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, tenantSchema, nil)
-	r := p.dialRaw(t, nil)
-	startTxnOnFollower(t, p, r, messageTurn(parse("", "select 1"), bind("closed", ""), execute("closed", 0), bind("kept", ""), execute("kept", 0), sync))
-	r.mustRun("savepoint s")
-	r.exchange(messageTurn(closeMsg('P', "closed"), describeMsg('S', "missing"), closeMsg('P', "kept"), sync))
-	r.mustRun("rollback to s", "select pg_advisory_xact_lock(1)")
-	r.expectRow("select string_agg(name, ' ') from pg_cursors", "kept")
+	r, fails := p.dialRaw(t, nil), describeMsg('S', "missing")
+	for _, x := range []struct {
+		request turn
+		want    string
+	}{
+		{messageTurn(closeMsg('P', "a"), fails, closeMsg('P', "b"), sync), "b"},
+		{messageTurn(fails, parse("", "close all"), bind("", ""), execute("", 0), sync), "a b"},
+		{messageTurn(parse("", "close all"), bind("", ""), execute("", 0), fails, sync), "none"},
+		{query("close missing"), "a b"},
+	} {
+		startTxnOnFollower(t, p, r, messageTurn(parse("", "select 1"), bind("a", ""), execute("a", 0), bind("b", ""), execute("b", 0), sync))
+		r.mustRun("savepoint s")
+		r.exchange(x.request)
+		r.mustRun("rollback to s", "select pg_advisory_xact_lock(1)")
+		r.expectRow("select coalesce(string_agg(name, ' ' order by name), 'none') from pg_cursors", x.want)
+	}
 }

@@ -34,6 +34,6 @@ func DatabasePrivilegeQuery(name string, copies bool) string {
 		allowed += " OR datistemplate"
 	}
 	return "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_database WHERE (" + allowed + ") AND " +
-		`pg_catalog.Replace(datname, E'\\', E'\\\\')::pg_catalog.bytea OPERATOR(pg_catalog.=) ` +
+		`pg_catalog.replace(datname, E'\\', E'\\\\')::pg_catalog.bytea OPERATOR(pg_catalog.=) ` +
 		"pg_catalog.decode('" + hex.EncodeToString([]byte(name)) + "', 'hex')) THEN 'y' ELSE 'n' END"
 }

@@ -59,6 +59,7 @@ func mayHaveCommitted(tag []byte, block blockState, status byte) (bool, blockSta
 func (r *Request) RecordCommandTag(msg []byte) {
 	c := &r.Cycle
 	tag, _, _ := wire.CString(wire.Body(msg))
+	c.sawClose = c.sawClose || bytes.HasPrefix(tag, []byte("CLOSE"))
 	c.SawCommit, c.SawRollback = c.SawCommit || string(tag) == "COMMIT", c.SawRollback || string(tag) == "ROLLBACK"
 	if !c.MayCommit {
 		return

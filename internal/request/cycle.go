@@ -62,6 +62,7 @@ type cycleOutcome struct {
 	FailedAfterSnapshot bool        // see txn.FollowsSnapshot
 	SawCommit           bool        // a statement of the client had the command tag COMMIT
 	SawRollback         bool        // likewise ROLLBACK, which is also the tag of ROLLBACK TO SAVEPOINT
+	sawClose            bool        // likewise CLOSE
 	Block               blockState
 	Commit              CommitState
 }

@@ -62,7 +62,7 @@ func (r *Request) newPortal(stmt *prepared.Statement, bind []byte) *txn.Portal {
 // PortalChanges yields what the batch's successful messages have done to the portals of LinkMessagesToPortals.
 func (c *Cycle) PortalChanges() iter.Seq[txn.PortalEvent] {
 	return func(yield func(txn.PortalEvent) bool) {
-		if !c.HasExecute || c.Class.Frees&route.PinCursor == 0 || yield(txn.PortalEvent{Kind: txn.AnyClosed}) {
+		if !c.HasExecute || c.Class.Frees&route.PinCursor == 0 || c.Failed && !c.sawClose || yield(txn.PortalEvent{Kind: txn.AnyClosed}) {
 			c.PortalEvents(yield)
 		}
 	}

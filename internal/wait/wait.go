@@ -15,8 +15,13 @@ import (
 // Forever is the deadline of a wait that has none.
 const Forever topology.Instant = 0
 
+// Longest is the longest wait that has a deadline. The sum of an instant and a longer duration could overflow.
+const Longest = 100 * 365 * 24 * time.Hour
+
 // After returns the deadline that is d from now.
-func After(d time.Duration) topology.Instant { return max(1, topology.Now()+topology.Instant(d)) }
+func After(d time.Duration) topology.Instant {
+	return max(1, topology.Now()+topology.Instant(min(d, Longest)))
+}
 
 // At returns t as a deadline.
 func At(t time.Time) topology.Instant { return max(1, topology.Instant(t.Sub(clock.Origin))) }

@@ -1,6 +1,7 @@
 package scripted_test
 
 import (
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -180,4 +181,19 @@ func TestBeginOnClosedConnection(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestLongestLeaderWait checks that the longest leader_wait that the configuration accepts does not overflow.
+func TestLongestLeaderWait(t *testing.T) {
+	withProxy(t, func(s *settings) { s.session.LeaderWait = math.MaxInt64 }, func(t *testing.T, p *proxy) {
+		writer, reader := p.connect(), p.connect()
+		p.leader.Stop()
+		p.awaitNoLeader()
+		writer.send(write)
+		reader.send("select 1")
+		sleep(2 * defaults.LeaderWait)
+		p.leader.Start()
+		writer.await().expect("INSERT 0 1")
+		reader.await().expect("DataRow 1")
+	})
 }
