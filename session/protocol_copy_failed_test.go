@@ -1,6 +1,7 @@
 package session_test
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -27,6 +28,27 @@ func TestCopyFailsBeforeItsData(t *testing.T) {
 		}
 		if !strings.Contains(strings.Join(got, " "), value) {
 			t.Fatal(got)
+		}
+	}
+}
+
+// The server runs a statement that follows the data of such a COPY, because it has seen the first Sync. The proxy cannot know that,
+// and may skip it. But it must not let it commit unreported. As a control, it runs after a COPY that succeeds.
+func TestStatementAfterFailedCopy(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create table refused (n int); create table accepted (n int); create table log (n int);
+		create function refuse() returns trigger language plpgsql as 'begin perform pg_sleep(0.1); raise exception ''no''; end';
+		create trigger refuse before insert on refused execute function refuse()`, nil)
+	r := p.dialRaw(t, nil)
+	for _, table := range []string{"refused", "accepted"} {
+		r.mustRun("delete from log", "delete from accepted")
+		got := r.sendBatch(parse("", "copy "+table+" from stdin"), bind("", ""), execute("", 0), sync, &pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{},
+			parse("", "insert into log values (1)"), bind("", ""), execute("", 0))
+		r.Send(&pgproto3.Query{String: "select 'rows: ' || count(*) from log"})
+		r.flush()
+		response := strings.Join(slices.Concat(got, r.until("DataRow"), r.untilReady()), " ")
+		if reported := strings.Contains(response, "INSERT 0 1"); reported != strings.Contains(response, "rows: 1") || table == "accepted" && !reported {
+			t.Errorf("%s: %s", table, response)
 		}
 	}
 }

@@ -294,3 +294,15 @@ func TestPortalClosedBeforeError(t *testing.T) {
 		r.expectRow("select coalesce(string_agg(name, ' ' order by name), 'none') from pg_cursors", x.want)
 	}
 }
+
+// A text that the proxy cannot scan may change the transaction's modes, but not if the server has rejected it.
+func TestUnreadableTextKeepsTxnMovable(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, tenantSchema, nil)
+	r := p.dialRaw(t, nil)
+	startTxnOnFollower(t, p, r, query("set local app.t = 'a'"))
+	r.mustRun("savepoint s")
+	r.expectErrorAndStatus(query("select 'x"), "42601", "E")
+	r.mustRun("rollback to s")
+	r.expectRow("select current_setting('app.t') || pg_advisory_xact_lock(1)::text", "a")
+}

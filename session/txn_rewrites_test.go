@@ -162,3 +162,21 @@ func TestFailedCommitIsRollback(t *testing.T) {
 		}
 	}
 }
+
+// A ROLLBACK needs no check for rewrites, but only if it is executed.
+func TestUnexecutedRollbackDoesNotSkipTheCheck(t *testing.T) {
+	t.Parallel()
+	f := startRewriteFixture(t, nil)
+	for portal, want := range map[string]string{"commit": "ErrorResponse 40001", "rollback": "CommandComplete ROLLBACK"} {
+		f.beginAndRead("begin", "table prices")
+		f.app.mustRun("insert into log values (1)")
+		f.direct.mustRun("truncate prices")
+		request := []pgproto3.FrontendMessage{parse("", "rollback"), bind("rollback", "")}
+		if portal == "commit" {
+			request = append(request, parse("", "commit"), bind("commit", ""))
+		}
+		if got := strings.Join(f.app.sendBatch(append(request, execute(portal, 0))...), " "); !strings.Contains(got, want) {
+			t.Errorf("%s: %s", portal, got)
+		}
+	}
+}

@@ -33,6 +33,12 @@ func MustFollowEarlierMessages(typ byte, ok bool, err error) bool {
 	return err != nil || ok && (IsCopyMessage(typ) || typ == wire.Terminate)
 }
 
+// MustAwaitResponses is like MustFollowEarlierMessages, for a request that is running. It also holds back what follows the data of
+// a COPY. If that fails before it has read an earlier Sync, the server runs those messages, which the proxy would take for skipped.
+func (x *Exchange) MustAwaitResponses(typ byte, ok bool, err error) bool {
+	return MustFollowEarlierMessages(typ, ok, err) || ok && x.copyUndecided && typ != wire.Sync
+}
+
 // ExpectsClientInput reports whether the client's next bytes belong to this request, and can be handled before the pending
 // responses. buffered is what has arrived of them.
 func (x *Exchange) ExpectsClientInput(buffered []byte) bool {
@@ -45,5 +51,5 @@ func (x *Exchange) ExpectsClientInput(buffered []byte) bool {
 		return true
 	}
 	typ, _, ok, err := ClientHeader(buffered)
-	return !MustFollowEarlierMessages(typ, ok, err)
+	return !x.MustAwaitResponses(typ, ok, err)
 }

@@ -72,7 +72,7 @@ func (x *Exchange) ForwardCopyData(in *wire.Buffer) (terminated bool, err error)
 		}
 		switch typ {
 		case wire.CopyDone, wire.CopyFail:
-			x.input = inputNormal
+			x.input, x.copyUndecided = inputNormal, x.syncInCopy && x.AwaitingSync
 		case wire.Sync:
 			x.syncInCopy = true
 		case wire.Terminate:
@@ -81,6 +81,9 @@ func (x *Exchange) ForwardCopyData(in *wire.Buffer) (terminated bool, err error)
 		n := min(size, len(data))
 		x.Out, x.ClientBytesLeft = append(x.Out, data[:n]...), size-n
 		in.Consume(n)
+		if next := in.Bytes(); x.copyUndecided && x.ClientBytesLeft == 0 && (len(next) == 0 || next[0] != wire.Sync) {
+			x.Flush() // see MustAwaitResponses
+		}
 	}
 	return false, nil
 }

@@ -34,7 +34,8 @@ type Exchange struct {
 	input             inputMode
 	copyAbortType     byte // type of the message that the client sent instead of COPY data
 	syncInCopy        bool // a Sync has followed the statement of a COPY, and has no step
-	copyFailed        bool // an error has arrived since
+	copyUndecided     bool // there is such a Sync, and the COPY has all its data but no outcome
+	copyFailed        bool // an error has arrived since that Sync
 	executeQueued     bool
 	checksResultTypes bool // a pending step may have PurposeCheckResultType
 	namesSettled      bool // no Parse or Close of the client is pending, so FindStatement need not search

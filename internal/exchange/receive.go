@@ -51,6 +51,7 @@ func (st *Step) IsEndedBy(typ byte) bool {
 func (x *Exchange) Complete(typ byte, onConn *backend.Statements) {
 	st := x.Oldest()
 	x.pending++
+	x.copyUndecided = false
 	st.Suspended = typ == wire.PortalSuspended
 	if st.SetsUnnamed {
 		onConn.Unnamed = st.UnnamedID
@@ -97,7 +98,7 @@ func (x *Exchange) ReceiveError(msg []byte, onConn *backend.Statements) (copyErr
 	case st.Type == wire.Parse: // even a failed Parse drops the old unnamed statement (exec_parse_message)
 		onConn.Unnamed = 0
 	}
-	if x.copyFailed = x.syncInCopy; x.input != inputCopy {
+	if x.copyFailed, x.copyUndecided = x.syncInCopy, false; x.input != inputCopy {
 		return nil
 	}
 	if x.input = inputNormal; x.copyAbortType != 0 && code == sqlstate.ProtocolViolation {

@@ -74,7 +74,7 @@ func (r *Relay) forwardRestOfBatch() error {
 	for !b.Complete && !flush {
 		data := r.Client.In.Bytes()[b.Size:]
 		typ, size, ok, err := exchange.ClientHeader(data)
-		if exchange.MustFollowEarlierMessages(typ, ok, err) && !r.Request.IsSkipping() && r.Request.HasPending() {
+		if r.Request.MustAwaitResponses(typ, ok, err) && !r.Request.IsSkipping() && r.Request.HasPending() {
 			flush = true
 			break
 		}

@@ -62,14 +62,33 @@ func (r *Request) Executes(b *Batch, condition func(*route.Class) bool) bool {
 	return false
 }
 
-// FirstStatementKind returns the kind of the first statement that the batch executes.
+// FirstStatementKind returns the kind of the first statement that the batch executes, or route.Write if that is not known.
 func (r *Request) FirstStatementKind(b *Batch) route.Kind {
+	if r.leavesFirstBindUnexecuted() {
+		return route.Write
+	}
 	if b.Class.Ends {
 		for class := range r.ExecutedClasses(b) {
 			return class.Kind
 		}
 	}
 	return b.Class.Kind
+}
+
+// leavesFirstBindUnexecuted reports whether the batch begins with a Bind whose portal is not the first thing that it runs.
+func (r *Request) leavesFirstBindUnexecuted() bool {
+	var bind *exchange.Step
+	for i := range r.Steps {
+		switch st := &r.Steps[i]; {
+		case st.Type == wire.Bind && bind == nil:
+			bind = st
+		case st.Type == wire.Execute && bind != nil:
+			return r.portalName(st) != r.portalName(bind)
+		case st.Type == wire.Bind, st.Type == wire.Execute, st.IsSimple():
+			return bind != nil
+		}
+	}
+	return bind != nil
 }
 
 // MayReadRows reports whether any statement that the batch executes may read a table.

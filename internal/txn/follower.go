@@ -196,7 +196,7 @@ var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
 func (t *Txn) RecordOnFollower(b *Batch, o *Outcome, policy *placement.Policy) {
 	r := t.Record()
 	knowsBegin := len(r.entries) > 0 && r.entries[0].kind == commandEntry
-	if b.ChangesModes && knowsBegin { // AND CHAIN would inherit modes that the BEGIN does not have
+	if b.ChangesModes && knowsBegin && (!o.Failed || o.FailedLate) { // AND CHAIN would inherit modes that the BEGIN does not have
 		r.entries[0], r.incomplete, knowsBegin = Entry{}, true, false
 	}
 	switch {
