@@ -85,8 +85,9 @@ func (s *session) Run(t *reactor.Task) {
 		s.held.Conn.Net.OnReady(nil)
 	}
 	s.waiter.Task = t
-	s.acquireRequestState()
-	s.connectRequestState()
+	if s.acquireRequestState(); !s.isConnected() {
+		s.connectRequestState()
+	}
 	err := s.serveUntilIdle()
 	s.waiter.Task = nil
 	if err != nil {

@@ -85,6 +85,9 @@ func (s *session) connectRequestState() {
 	}
 }
 
+// isConnected reports whether connectRequestState has been called.
+func (rs *requestState) isConnected() bool { return rs.relay.Session != nil }
+
 // releaseRequestStateIfIdle clears the session's per-request state and returns it to the event
 // loop's free list, unless the session still needs it.
 func (s *session) releaseRequestStateIfIdle() {
@@ -103,7 +106,7 @@ func (s *session) releaseRequestStateIfIdle() {
 // releaseRequestState returns the requestState to the loop's free list. The shortcut leaves nothing in it, unless it has
 // needed the other parts.
 func (s *session) releaseRequestState() {
-	if rs := s.requestState; rs.relay.Session != nil {
+	if rs := s.requestState; rs.isConnected() {
 		*rs = requestState{front: frontend.Conn{Out: rs.front.Out.Emptied()}}
 	}
 	if ls := s.loopState; len(ls.freeRequestStates) < maxFreeRequestStates {
