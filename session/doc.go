@@ -130,8 +130,8 @@
 // # Files
 //
 //   - server*.go: the Server, its configuration and policies, pause, cutover, shutdown, and the WAL stream.
-//   - session*.go: the session type, the dispatch and completion of a batch, the write path, lost writes, timeouts
-//     and panics.
+//   - session*.go: the session type, the dispatch and completion of a batch, the write path, lost writes, timeouts,
+//     termination and panics.
 //   - login*.go: the steps of a login, and the link to package login.
 //   - read*.go: following a plan, queueing, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
 //   - write_*.go: the write lease, recording and acknowledging commits, and cancelled commits.

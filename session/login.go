@@ -105,4 +105,5 @@ func (s *Server) handshakeOptions() handshake.Options {
 	return handshake.Options{TLS: o.TLS, ProxyProtocolFrom: o.ProxyProtocolFrom, MaxPending: int64(maxPending)}
 }
 
-const defaultMaxPendingAuth = 1000 // default limit on unauthenticated clients (Auth.Strangers) if Options.Clients is 0
+// defaultMaxPendingAuth limits the unauthenticated clients if neither Auth.Strangers nor Options.Clients is set.
+const defaultMaxPendingAuth = 1000

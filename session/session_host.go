@@ -13,8 +13,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// host is a session as the packages below it see it. It implements the interface Session of each.
+// host is a session as the packages below it see it. It implements the interface Session of each,
+// which documents the methods.
 type host session
+
+// request.Session
+
+func (h *host) IsTxnForFollower() bool { return (*session)(h).isTxnForFollower() }
+
+func (h *host) MustWaitForLeaderConn() bool { return h.source.MustWaitForLeader(h.settings.Current) }
 
 func (h *host) EndsBatchBefore(b *request.Batch, typ byte, size int) bool {
 	if (*session)(h).detectLeadingBegin(b) {
@@ -24,27 +31,23 @@ func (h *host) EndsBatchBefore(b *request.Batch, typ byte, size int) bool {
 	return b.EndsWithFlush
 }
 
-func (h *host) IsTxnForFollower() bool      { return (*session)(h).isTxnForFollower() }
-func (h *host) MustWaitForLeaderConn() bool { return h.source.MustWaitForLeader(h.settings.Current) }
+// outbound.Session
 
 func (h *host) IsReadOnly() bool      { return h.readOnly }
-func (h *host) IsTerminated() bool    { return h.terminated }
 func (h *host) VerifiesCommits() bool { return h.srv.options().SyncCommits }
 func (h *host) MaxStatements() int    { return h.srv.options().Statements }
 
-func (h *host) MayContinueOnLeader() bool { return (*session)(h).mayContinueOnLeader() }
+// relay.Session
 
-func (h *host) AwaitStandbys() error { return (*session)(h).awaitStandbyConfirmation() }
-
+func (h *host) IsTerminated() bool                     { return h.terminated }
+func (h *host) MayContinueOnLeader() bool              { return (*session)(h).mayContinueOnLeader() }
+func (h *host) AwaitStandbys() error                   { return (*session)(h).awaitStandbyConfirmation() }
 func (h *host) CheckHangUp() (topology.Instant, error) { return (*session)(h).checkClientDisconnect() }
-
-func (h *host) ServerEndedSession(e *wire.Error) bool { return (*session)(h).serverEndedSession(e) }
-
-func (h *host) MayForwardReady() bool       { return (*session)(h).canForwardReadyForQuery() }
-func (h *host) Variable(name string) string { return (*session)(h).variableValue(name) }
-func (h *host) CoverCommits() error         { return (*session)(h).coverCommitsOfBatch() }
-
-func (h *host) RecordExportedSnapshots(row []byte) { (*session)(h).recordExportedSnapshots(row) }
+func (h *host) ServerEndedSession(e *wire.Error) bool  { return (*session)(h).serverEndedSession(e) }
+func (h *host) MayForwardReady() bool                  { return (*session)(h).canForwardReadyForQuery() }
+func (h *host) Variable(name string) string            { return (*session)(h).variableValue(name) }
+func (h *host) CoverCommits() error                    { return (*session)(h).coverCommitsOfBatch() }
+func (h *host) RecordExportedSnapshots(row []byte)     { (*session)(h).recordExportedSnapshots(row) }
 
 // BeforeOutput records a commit that the output tells the client of.
 func (h *host) BeforeOutput() {
@@ -67,6 +70,8 @@ func (h *host) FinishAnsweredSteps() {
 	h.requestStart = h.loop.Clock() // the time so far belongs to those statements
 }
 
+// cursor.Session
+
 // MayBufferCursor reports whether the session's reads may go to followers, so that buffering a cursor's rows is of use.
 func (h *host) MayBufferCursor() bool {
 	return !h.txn.IsOpen() && h.held.Conn == nil && h.poolMode == ModeTransaction && !h.readOnly &&
@@ -78,17 +83,16 @@ func (h *host) ServeNextBatch() error { return (*session)(h).serveNextBatch() }
 func (h *host) LastRoute() any        { return h.lastRoute }
 func (h *host) SetLastRoute(r any)    { h.lastRoute = r.(routeDecision) }
 
-func (h *host) Policy() *placement.Policy { return h.policy.Current }
+// token.Session
 
-func (h *host) Waiter() *wait.Waiter { return &h.waiter }
-
-func (h *host) Options() token.Options { return h.srv.options().tokenOptions() }
-
-func (h *host) HasWriteLease(node int) bool { return h.srv.mayWriteTo(node) }
-
+func (h *host) Policy() *placement.Policy     { return h.policy.Current }
+func (h *host) Waiter() *wait.Waiter          { return &h.waiter }
+func (h *host) Options() token.Options        { return h.srv.options().tokenOptions() }
+func (h *host) HasWriteLease(node int) bool   { return h.srv.mayWriteTo(node) }
 func (h *host) IsFormerSystem(id uint64) bool { return h.srv.isFormerSystemID(id) }
+func (h *host) MustStop() bool                { return (*session)(h).mustStopForShutdown() }
 
-func (h *host) MustStop() bool { return (*session)(h).mustStopForShutdown() }
+// checkout.Session
 
 func (h *host) LeaderWait() time.Duration               { return h.srv.options().LeaderWait }
 func (h *host) EpochIfWritable(node int) (uint64, bool) { return h.srv.leaderEpochIfWritable(node) }
@@ -96,6 +100,7 @@ func (h *host) AreWritesPaused() bool                   { return h.srv.WritesPau
 func (h *host) KeepsWaitingForLeader() bool             { return (*session)(h).shouldKeepWaitingForLeader() }
 func (h *host) IsClosing() bool                         { return h.srv.closing.Load() }
 func (h *host) IsGraceOver() bool                       { return h.srv.graceExpired.Load() }
+
 func (h *host) WithClusterState(e *wire.Error) *wire.Error {
 	return (*session)(h).addClusterStateToError(e)
 }

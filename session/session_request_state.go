@@ -17,20 +17,21 @@ import (
 // loop's free list at the first byte of a request, and returns it when the client is idle outside a
 // transaction. Most clients are idle, and this halves their memory.
 type requestState struct {
-	out         outbound.Queue
-	relay       relay.Relay
-	reuse       reuse.Guard
-	front       frontend.Conn
-	shortcut    shortcutRead
-	plan        readplan.Plan // of the current read
-	cluster     clusterFacts  // for that plan
-	checkout    checkout.Checkout
-	req         request.Request
+	// In the order in which a request passes through them.
+	front    frontend.Conn
+	shortcut shortcutRead
+	req      request.Request
+	cursors  cursor.Buffer
+	plan     readplan.Plan // of the current read
+	cluster  clusterFacts  // for that plan
+	checkout checkout.Checkout
+	out      outbound.Queue
+	relay    relay.Relay
+	reuse    reuse.Guard
+
+	txnStart    time.Duration // loop clock time at which the current transaction began
 	mayWrite    bool          // the request may write, and has passed the check for paused writes
 	hasExported bool          // the session has entries in its database's exportedSnapshots
-	txnStart    time.Duration // loop clock time at which the current transaction began
-
-	cursors cursor.Buffer
 }
 
 // maxFreeRequestStates is the maximum length of a loop's free list of request states.

@@ -6,9 +6,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A follower's connection belongs to one database, and to a server that refuses writes. The pool
-// drops its idle connections when either changes. This file does the same for held connections.
-
 // watchDatabases passes the leader's list of databases to the pool, and discards the catalog of a name
 // that has come to mean another database.
 func (s *Server) watchDatabases() {
