@@ -52,3 +52,24 @@ func TestStatementAfterFailedCopy(t *testing.T) {
 		}
 	}
 }
+
+const refusedCopySchema = `create table refused (n int); create table log (n int);
+	create function refuse() returns trigger language plpgsql as 'begin perform pg_sleep(0.05); raise exception ''no''; end';
+	create trigger refuse before insert on refused execute function refuse()`
+
+// The server holds back the response to a COPY until a Flush, and the proxy holds back these messages until that response.
+func TestCopyMessageAfterCopyDone(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, refusedCopySchema, nil)
+	r := p.dialRaw(t, nil)
+	for _, extra := range []pgproto3.FrontendMessage{&pgproto3.CopyDone{}, &pgproto3.CopyFail{Message: "late"}} {
+		for _, m := range []pgproto3.FrontendMessage{parse("", "copy log from stdin"), bind("", ""), execute("", 0), &pgproto3.Flush{}} {
+			r.Send(m)
+		}
+		r.flush()
+		r.until("CopyInResponse")
+		if got := strings.Join(r.sendBatch(&pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{}, extra), " "); !strings.Contains(got, "COPY 1") {
+			t.Errorf("%T: %s", extra, got)
+		}
+	}
+}

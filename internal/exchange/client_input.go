@@ -39,6 +39,13 @@ func (x *Exchange) MustAwaitResponses(typ byte, ok bool, err error) bool {
 	return MustFollowEarlierMessages(typ, ok, err) || ok && x.copyUndecided && typ != wire.Sync
 }
 
+// FlushIfInputWaits queues a Flush if the client's next message has to wait for responses, which the server would keep in its buffer.
+func (x *Exchange) FlushIfInputWaits(buffered []byte) {
+	if x.AwaitingSync && !x.ExpectsClientInput(buffered) {
+		x.Flush()
+	}
+}
+
 // ExpectsClientInput reports whether the client's next bytes belong to this request, and can be handled before the pending
 // responses. buffered is what has arrived of them.
 func (x *Exchange) ExpectsClientInput(buffered []byte) bool {

@@ -39,10 +39,22 @@ func (x *Exchange) BeginCopyIn(in *wire.Buffer) (mustAbort bool) {
 // commands/copyfromparse.c). The proxy may have translated it to another type or to nothing, so it sends an empty one.
 func (x *Exchange) AbortCopyIn() { x.Out = wire.AppendEmpty(x.Out, x.copyAbortType) }
 
-// MayGetExtraReady reports whether the request's ReadyForQuery, which has just arrived, may be followed by others. A server ignores
-// a Sync only if the COPY reads it, and the error of a COPY does not tell how far it has read.
+// MayGetExtraReady reports whether the request's ReadyForQuery, which has arrived, may be followed by others. A server ignores
+// a Sync only if the COPY reads it, and the error of a COPY does not tell how far it has read. It is false until the last CopyData
+// is complete, because MarkEndOfCopy cannot be called before.
 func (x *Exchange) MayGetExtraReady() bool {
 	return x.copyFailed && !x.HasPending() && x.ClientBytesLeft == 0
+}
+
+// RecordSkipped is called when a message of the client is discarded because the server would ignore it.
+func (x *Exchange) RecordSkipped(typ byte) {
+	x.skippedMessage = x.skippedMessage || !IsCopyMessage(typ) && typ != wire.Flush
+}
+
+// isExtraReady reports whether a ReadyForQuery answers a Sync among the data of a failed COPY, and must be dropped. Once a part of
+// the next batch has been discarded, the rest must not run, so the request goes on as if the COPY had read that Sync.
+func (x *Exchange) isExtraReady() bool {
+	return x.copyFailed && !x.HasPending() && (x.skippedMessage || x.ReadyStatus != 0)
 }
 
 // MarkEndOfCopy queues a message whose response shows that none follows. Until then, ReceiveReady drops them.
@@ -81,9 +93,6 @@ func (x *Exchange) ForwardCopyData(in *wire.Buffer) (terminated bool, err error)
 		n := min(size, len(data))
 		x.Out, x.ClientBytesLeft = append(x.Out, data[:n]...), size-n
 		in.Consume(n)
-		if next := in.Bytes(); x.copyUndecided && x.ClientBytesLeft == 0 && (len(next) == 0 || next[0] != wire.Sync) {
-			x.Flush() // see MustAwaitResponses
-		}
 	}
 	return false, nil
 }

@@ -36,6 +36,7 @@ type Exchange struct {
 	syncInCopy        bool // a Sync has followed the statement of a COPY, and has no step
 	copyUndecided     bool // there is such a Sync, and the COPY has all its data but no outcome
 	copyFailed        bool // an error has arrived since that Sync
+	skippedMessage    bool // see RecordSkipped
 	executeQueued     bool
 	checksResultTypes bool // a pending step may have PurposeCheckResultType
 	namesSettled      bool // no Parse or Close of the client is pending, so FindStatement need not search

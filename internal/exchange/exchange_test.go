@@ -255,3 +255,17 @@ func TestFailedCopyMayAnswerEachSync(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedCopySkipsAllOfABatchOrNothing(t *testing.T) {
+	for skipped, wantSkipping := range map[byte]bool{wire.CopyDone: false, wire.Flush: false, wire.Parse: true, wire.Query: true} {
+		x, in := ofClient("ES"), new(wire.Buffer)
+		x.BeginCopyIn(in)
+		x.ReceiveError(errorMessage("P0001", ""), nil)
+		x.SkipToSync(in, nil)
+		x.RecordSkipped(skipped)
+		st, err := x.ReceiveReady(readyMessage, nil)
+		if err != nil || x.IsSkipping() != wantSkipping || (st.Action == ActionConsume) != wantSkipping {
+			t.Errorf("%c: skipping is %v: %v", skipped, x.IsSkipping(), err)
+		}
+	}
+}

@@ -18,7 +18,7 @@ func (x *Exchange) CheckType(typ byte) error {
 	case IsAsync(typ), typ == wire.ErrorResponse: // an error may end an idle session
 	case typ == wire.CopyBothResponse, typ == wire.Authentication, typ == wire.BackendKeyData, typ == wire.NegotiateProtocolVersion:
 		return errors.New("unexpected message of type " + string(typ))
-	case st == nil && !(typ == wire.ReadyForQuery && x.input == inputSkip):
+	case st == nil && !(typ == wire.ReadyForQuery && (x.input == inputSkip || x.isExtraReady())):
 		return errors.New("unexpected message of type " + strconv.Quote(string(typ)) + " while no request is pending")
 	case typ == wire.CopyInResponse && st.Action == ActionConsume:
 		return errors.New("unexpected CopyInResponse to an internal query")
@@ -60,6 +60,9 @@ func (x *Exchange) Complete(typ byte, onConn *backend.Statements) {
 
 // ReceiveReady ends the oldest step with a ReadyForQuery, and returns that step. But see MarkEndOfCopy.
 func (x *Exchange) ReceiveReady(msg []byte, onConn *backend.Statements) (*Step, error) {
+	if x.isExtraReady() {
+		return &Step{Action: ActionConsume, Purpose: PurposeEndOfCopy}, nil
+	}
 	if !x.HasPending() && x.input == inputSkip { // the Sync was forwarded among the data of a failed COPY
 		x.Steps, x.AwaitingSync = append(x.Steps, Step{Type: wire.Sync}), false
 	}

@@ -34,6 +34,7 @@ func (r *Relay) forwardClientInput() error {
 		c.ClientBytesLeft -= n
 		r.scanLongQueryChunk(r.Client.In.Bytes()[:n])
 		r.Client.In.Consume(n)
+		c.FlushIfInputWaits(r.Client.In.Bytes())
 		return nil
 	case r.Client.BytesToSkip > 0:
 		r.Client.DiscardSkipped()
@@ -43,6 +44,7 @@ func (r *Relay) forwardClientInput() error {
 		if terminated {
 			return clienterr.ErrDisconnect
 		}
+		c.FlushIfInputWaits(r.Client.In.Bytes())
 		return err
 	default:
 		return r.forwardRestOfBatch()
@@ -89,6 +91,7 @@ func (r *Relay) forwardRestOfBatch() error {
 				break
 			}
 			if r.Request.IsSkipping() || exchange.IsCopyMessage(typ) {
+				r.Request.RecordSkipped(typ)
 				r.Client.BytesToSkip = size
 				r.Client.DiscardSkipped()
 				return nil
@@ -97,6 +100,7 @@ func (r *Relay) forwardRestOfBatch() error {
 		}
 		switch {
 		case r.Request.IsSkipping() && typ != wire.Sync && typ != wire.Terminate:
+			r.Request.RecordSkipped(typ)
 			b.Size += size
 			r.Client.In.Consume(b.Size) // after an error, the server would ignore the message too
 			b.Size = 0

@@ -159,6 +159,9 @@ func (r *Relay) padAbortedCopyData() {
 	r.Request.Out = append(r.Request.Out, make([]byte, n)...)
 	r.Request.ClientBytesLeft -= n
 	r.Client.BytesToSkip += n
+	if r.Request.MayGetExtraReady() {
+		r.Request.MarkEndOfCopy()
+	}
 }
 
 // readServer reads once from the server connection and processes the messages received.
