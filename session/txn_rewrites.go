@@ -45,7 +45,12 @@ func (s *session) checkForRewrites(b *request.Batch) error {
 	}
 	class, first, mayWrite := &b.Class, s.req.FirstStatementKind(b), !s.txn.Record().Modes().ReadOnly
 	switch {
-	case s.txn.Status() == wire.Failed && (!class.Multi || first == route.Commit), class.Savepoint != route.SavepointNone, first == route.Rollback:
+	case class.Savepoint != route.SavepointNone:
+		if !mayWrite || b.Complete && !s.req.MayExecuteEarlierPortal() { // otherwise a COMMIT may follow, which nothing else would check
+			return nil
+		}
+		s.awaitStreamForCheck(commitCheckTimeout, true)
+	case s.txn.Status() == wire.Failed && (!class.Multi || first == route.Commit), first == route.Rollback:
 		return nil
 	case first == route.Commit && (s.txn.IsDeferred() || !mayWrite): // it has only read, and all of that before any rewrite that is not yet known
 		return nil

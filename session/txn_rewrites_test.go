@@ -180,3 +180,29 @@ func TestUnexecutedRollbackDoesNotSkipTheCheck(t *testing.T) {
 		}
 	}
 }
+
+// A savepoint command needs no check either, but what follows it in the request does. pg8000 sends a Flush before every Execute.
+func TestRewriteCheckOfRequestInParts(t *testing.T) {
+	t.Parallel()
+	f := startRewriteFixture(t, nil)
+	type messages = []pgproto3.FrontendMessage
+	run := func(sql string) messages { return messages{parse("", sql), bind("", ""), execute("", 0)} }
+	flush := messages{&pgproto3.Flush{}}
+	for _, c := range []struct {
+		earlier, request messages
+		want             string
+	}{
+		{nil, append(run("savepoint s")[:2], execute("", 1)), "CommandComplete SAVEPOINT"},
+		{nil, slices.Concat(run("savepoint s"), flush, run("commit")), "ErrorResponse 40001"},
+		{messages{parse("", "commit"), bind("p", "")}, append(run("savepoint s"), execute("p", 0)), "ErrorResponse 40001"},
+		{nil, slices.Concat(run("rollback")[:2], flush, run("rollback")[2:], flush), "CommandComplete ROLLBACK"},
+	} {
+		f.beginAndRead("begin", "table prices")
+		f.app.mustRun("insert into log values (1)")
+		f.app.sendBatch(c.earlier...)
+		f.direct.mustRun("truncate prices")
+		if got := strings.Join(f.app.sendBatch(c.request...), " "); !strings.Contains(got, c.want) {
+			t.Errorf("got %s, want %s", got, c.want)
+		}
+	}
+}

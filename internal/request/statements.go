@@ -75,7 +75,8 @@ func (r *Request) FirstStatementKind(b *Batch) route.Kind {
 	return b.Class.Kind
 }
 
-// leavesFirstBindUnexecuted reports whether the batch begins with a Bind whose portal is not the first thing that it runs.
+// leavesFirstBindUnexecuted reports whether the batch begins with a Bind and goes on with something other than its portal.
+// A Bind at the end does not count, because pg8000 sends a Flush before every Execute.
 func (r *Request) leavesFirstBindUnexecuted() bool {
 	var bind *exchange.Step
 	for i := range r.Steps {
@@ -88,7 +89,21 @@ func (r *Request) leavesFirstBindUnexecuted() bool {
 			return bind != nil
 		}
 	}
-	return bind != nil
+	return false
+}
+
+// MayExecuteEarlierPortal reports whether the batch has an Execute for a portal other than that of its latest Bind.
+func (r *Request) MayExecuteEarlierPortal() bool {
+	var bind *exchange.Step
+	for i := range r.Steps {
+		switch st := &r.Steps[i]; {
+		case st.Type == wire.Bind:
+			bind = st
+		case st.Type == wire.Execute && (bind == nil || r.portalName(st) != r.portalName(bind)):
+			return true
+		}
+	}
+	return false
 }
 
 // MayReadRows reports whether any statement that the batch executes may read a table.
