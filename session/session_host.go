@@ -39,15 +39,21 @@ func (h *host) MaxStatements() int    { return h.srv.options().Statements }
 
 // relay.Session
 
-func (h *host) IsTerminated() bool                     { return h.terminated }
-func (h *host) MayContinueOnLeader() bool              { return (*session)(h).mayContinueOnLeader() }
-func (h *host) AwaitStandbys() error                   { return (*session)(h).awaitStandbyConfirmation() }
+func (h *host) IsTerminated() bool { return h.terminated }
+
+func (h *host) MayContinueOnLeader() bool { return (*session)(h).mayContinueOnLeader() }
+
+func (h *host) AwaitStandbys() error { return (*session)(h).awaitStandbyConfirmation() }
+
 func (h *host) CheckHangUp() (topology.Instant, error) { return (*session)(h).checkClientDisconnect() }
-func (h *host) ServerEndedSession(e *wire.Error) bool  { return (*session)(h).serverEndedSession(e) }
-func (h *host) MayForwardReady() bool                  { return (*session)(h).canForwardReadyForQuery() }
-func (h *host) Variable(name string) string            { return (*session)(h).variableValue(name) }
-func (h *host) CoverCommits() error                    { return (*session)(h).coverCommitsOfBatch() }
-func (h *host) RecordExportedSnapshots(row []byte)     { (*session)(h).recordExportedSnapshots(row) }
+
+func (h *host) ServerEndedSession(e *wire.Error) bool { return (*session)(h).serverEndedSession(e) }
+
+func (h *host) MayForwardReady() bool       { return (*session)(h).canForwardReadyForQuery() }
+func (h *host) Variable(name string) string { return (*session)(h).variableValue(name) }
+func (h *host) CoverCommits() error         { return (*session)(h).coverCommitsOfBatch() }
+
+func (h *host) RecordExportedSnapshots(row []byte) { (*session)(h).recordExportedSnapshots(row) }
 
 // BeforeOutput records a commit that the output tells the client of.
 func (h *host) BeforeOutput() {
